@@ -108,12 +108,19 @@ fn mysqld() -> PathBuf {
 fn printed_commands_work_with_mongodb() {
     let [node, path] = ["SEMPRE_MONGODB_NODE", "PATH"].map(|name| std::env::var(name).expect(name));
     let path = format!("{node}/node_modules/.bin:{path}");
-    printed::commands_work(&Demo::by(sempre().env("PATH", path), "", &["--engine", "mongodb"]));
+    let demo = Demo::with_default_timers(sempre().env("PATH", path), "", &["--engine", "mongodb"]);
+    printed::commands_work(&demo);
+}
+
+#[test]
+fn printed_commands_work_with_postgresql() {
+    printed::commands_work(&Demo::with_default_timers(&mut sempre(), "", &[]));
 }
 
 #[test]
 fn printed_commands_work_after_a_site_switchover() {
-    printed::commands_work(&Demo::start("", &["--sites", "2", "--members", "2"]));
+    let arguments = ["--sites", "2", "--members", "2"];
+    printed::commands_work(&Demo::with_default_timers(&mut sempre(), "", &arguments));
 }
 
 /// Runs a switchover in a demo. The demo checks client connections before it reports that it is
@@ -121,7 +128,8 @@ fn printed_commands_work_after_a_site_switchover() {
 fn switches_over(engine: &str, topology: &str, mysql: Option<&Path>) {
     let mut command = sempre();
     command.envs(mysql.map(|folder| ("SEMPRE_MYSQL_BIN", folder)));
-    let mut demo = Demo::by(&mut command, "", &["--engine", engine, "--topology", topology]);
+    let mut demo =
+        Demo::with_default_timers(&mut command, "", &["--engine", engine, "--topology", topology]);
     assert!(demo.text("read_write").starts_with("mysql://"));
     assert_eq!(demo.status().unwrap()["writable"], true);
     // Members report the group size with their next heartbeat.
@@ -132,11 +140,8 @@ fn switches_over(engine: &str, topology: &str, mysql: Option<&Path>) {
             status["members"].as_array()?.iter().map(|m| m["database"]["group"]["size"].as_u64());
         sizes.eq([size; 3]).then_some(())
     });
-    until("the switchover is done", || {
-        let (code, _, err) = demo.sempre(&["switchover", "--to", "m2", "--yes"]);
-        assert!(code == 0 || err.contains("has just connected"), "{err}");
-        (code == 0).then_some(())
-    });
+    let (code, _, err) = demo.sempre(&["switchover", "--to", "m2", "--yes"]);
+    assert_eq!(code, 0, "{err}");
     demo.console_shows("", "Accepting writes on m2");
     demo.console_shows("", "lag 0 txns");
     demo.console_shows("/history", "m1 → m2");

@@ -28,6 +28,7 @@ mod smoke {
     use super::{apply, changes};
     use crate::common::{
         cluster::{Cluster, data},
+        timers::PATIENT,
         words,
     };
     use std::net::TcpListener;
@@ -37,7 +38,7 @@ mod smoke {
         let cluster = Cluster::formed(vec![data("m1")], &[]);
         let receiver = TcpListener::bind("127.0.0.1:0").unwrap();
         let site = format!("http://{}", receiver.local_addr().unwrap());
-        cluster.ok(&words("config set parameters.temp_buffers=9MB detect_ms=900"));
+        cluster.ok(&words("config set parameters.temp_buffers=9MB max_lag_bytes=2MB"));
         cluster.ok(&["webhook", "add", "old", &format!("{site}/Hidden0")]);
         let state = || {
             let config = cluster.json(&words("config show"));
@@ -47,8 +48,10 @@ mod smoke {
         };
         let rules = cluster.json(&words("config show"))["hba"].to_string();
         let ldap = "host a a 127.9.0.0/24 ldap ldapserver=localhost ldapbasedn=b ldapbinddn=c ldapbindpasswd=Hidden1";
+        // The file would reset the timers that it leaves out.
+        let timers = PATIENT.join("\n");
         let file = format!(
-            "hba = ['{ldap}', {}\n[policy]\nbackup_schedule = '0 2 * * *'\n\
+            "hba = ['{ldap}', {}\n[policy]\nbackup_schedule = '0 2 * * *'\n{timers}\n\
              [parameters]\nWork_Mem = '7MB'\napp.token = 'Hidden2'\n[webhooks]\nops = '{site}/Hidden3'\n",
             &rules[1..]
         );
@@ -57,7 +60,7 @@ mod smoke {
         assert_eq!(changes(&cluster, &file, "--dry-run"), 8);
         assert!(apply(&cluster, &file, "").2.contains("Add --yes"));
         for (wrong, cause) in [
-            (file.replace("http:", "gopher:"), "line 8"),
+            (file.replace("http:", "gopher:"), &*format!("line {}", 8 + PATIENT.len())),
             (file.replace("7MB", "7 apples"), "work_mem"),
             (file.replace("* * *", "* *"), "line 3"),
             ("# nothing\n".into(), "is empty"),

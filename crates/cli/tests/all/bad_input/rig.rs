@@ -2,7 +2,9 @@
 
 use crate::common::{
     cluster::{self, Cluster, Spec, data},
-    psql, run, told, until,
+    psql, run,
+    timers::patient_options,
+    told, until,
 };
 use sempre_model::Engine;
 use sempre_test_support::user::instead_of_root;
@@ -150,7 +152,7 @@ impl Member {
     /// Creates a cluster with this member.
     pub fn init(&self, set: &[&str]) {
         let engine = self.engine.name().to_lowercase();
-        let set: Vec<_> = set.iter().flat_map(|pair| ["--set", pair]).collect();
+        let set = patient_options(set);
         self.sempre(&[&["init", "--engine", engine.as_str()][..], &set].concat()).ok();
     }
 

@@ -55,7 +55,7 @@ impl Drop for Disk {
 #[test]
 #[ignore = "needs root: mounts a small file system"]
 fn primary_whose_wal_disk_hangs_gives_way_and_returns() {
-    let mut cluster = Cluster::start(vec![data("m1"), data("m2"), data("m3")], &[]);
+    let mut cluster = Cluster::start(vec![data("m1"), data("m2"), data("m3")], &["hang_ms=2s"]);
     cluster.until_healthy();
     cluster.stop("m2");
     let mut disk = Disk::mount(cluster.shared_dir("wal"));

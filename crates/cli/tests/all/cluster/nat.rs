@@ -28,7 +28,7 @@ fn member_behind_nat_serves_clones_and_takes_over() {
     cluster.rewrite_config("m1");
 
     // Nothing is translated yet, so the member must not use its public address to reach itself.
-    cluster.ok_at("m1", &["init", "--cluster", "test"]);
+    cluster.init("m1", &["--cluster", "test"]);
     cluster.run("m1");
     cluster.primary_is("m1");
     cluster.add_hba(HBA);

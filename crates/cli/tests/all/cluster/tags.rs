@@ -36,9 +36,7 @@ fn tags_control_promotion_and_replication_sources() {
         data("m4").tags("never_primary = true\npriority = 9\nno_route = true"),
         data("m5").tags("replicate_from = \"m4\"\nno_sync = true"),
     ]);
-    // Use long timeouts: five members on a busy host can stall, and only the test may cause a
-    // failover.
-    cluster.form(&["detect_ms=2s", "lease_ttl_ms=6s"]);
+    cluster.form(&[]);
     for name in ["m2", "m3", "m4"] {
         cluster.join(name);
     }

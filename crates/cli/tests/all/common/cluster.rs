@@ -2,7 +2,8 @@
 //! test process uses its own addresses in 127.0.0.0/8.
 
 use super::{
-    base_port, has_no_warnings, http_get, processes_below, psql, sempre, sempre_at, told, until,
+    base_port, http_get, processes_below, psql, sempre, sempre_at, timers::patient_options, told,
+    until,
 };
 use nix::{
     sys::signal::{Signal, kill},
@@ -89,6 +90,8 @@ pub struct Member {
     /// The database port. The other ports follow it.
     pub port: u16,
     agent: Option<Child>,
+    /// When the agent was last started.
+    started: Instant,
 }
 
 impl Member {
@@ -207,6 +210,7 @@ impl Cluster {
             address,
             port,
             agent: None,
+            started: Instant::now(),
             spec,
         };
         member.write_config();
@@ -264,12 +268,14 @@ impl Cluster {
         assert_eq!(told(edit.unwrap()).0, 0);
     }
 
-    /// Starts the first member and creates the table for [`super::writer::Writer`].
+    /// Starts the first member with the patient timers, and creates the table for
+    /// [`super::writer::Writer`].
     pub fn form(&mut self, policy: &[&str]) {
         let first = self.members[0].spec.name.clone();
-        let mut arguments = vec!["init", "--cluster", "test"];
-        arguments.extend(policy.iter().flat_map(|set| ["--set", set]));
-        self.ok_at(&first, &arguments);
+        self.ok_at(
+            &first,
+            &[&["init", "--cluster", "test"], &patient_options(policy)[..]].concat(),
+        );
         self.run(&first);
         self.until("the first member serves", |c| c.status()?["writable"].as_bool()?.then_some(()));
         self.add_hba(HBA);
@@ -281,12 +287,8 @@ impl Cluster {
 
     /// Joins a member and starts its agent.
     pub fn join(&mut self, name: &str) {
-        // A member that has just started does not respond yet.
-        let first = self.running();
-        let token = self.until("a token is made", |cluster| {
-            let (code, token, _) = cluster.at(&first, &["token"]);
-            (code == 0).then_some(token)
-        });
+        self.until_quorum();
+        let token = self.ok(&["token"]);
         self.ok_at(name, &["join", token.trim()]);
         self.run(name);
     }
@@ -295,6 +297,7 @@ impl Cluster {
     pub fn run(&mut self, name: &str) {
         let member = self.member_mut(name);
         let log = OpenOptions::new().create(true).append(true).open(&member.log).unwrap();
+        member.started = Instant::now();
         let child = member
             .command()
             .args(["run", "--stop-with-input"])
@@ -332,14 +335,9 @@ impl Cluster {
         self.ok_at(&self.running(), arguments)
     }
 
-    /// Runs a switchover with these arguments, once the standbys have reported their positions.
+    /// Runs a switchover with these arguments, which must succeed.
     pub fn switchover(&self, arguments: &[&str]) -> String {
-        let all = [&["switchover", "--yes"], arguments].concat();
-        self.until("the switchover is done", |cluster| {
-            let (code, out, err) = cluster.at(&cluster.running(), &all);
-            assert!(code == 0 || err.contains("has just connected"), "{all:?}: {err}");
-            (code == 0).then_some(out)
-        })
+        self.ok(&[&["switchover", "--yes"], arguments].concat())
     }
 
     /// Runs a command that must be refused with this code, and returns the message.
@@ -356,6 +354,19 @@ impl Cluster {
 
     pub fn status(&self) -> Option<Value> {
         self.status_at(&self.running())
+    }
+
+    /// The status, unless it still describes an agent that the test has since replaced.
+    pub fn current_status(&self) -> Option<Value> {
+        let now = Instant::now();
+        let status = self.status()?;
+        let is_outdated = |shown: &Value| {
+            let member =
+                self.members.iter().find(|it| shown["name"] == it.spec.name && it.agent.is_some());
+            let age = Duration::from_millis(shown["age_ms"].as_u64().unwrap_or(0));
+            shown["state"] != "silent" && member.is_some_and(|it| age > now - it.started)
+        };
+        (!status["members"].as_array()?.iter().any(is_outdated)).then_some(status)
     }
 
     /// The status as this member reports it.
@@ -398,30 +409,6 @@ impl Cluster {
         until(what, || look(self))
     }
 
-    /// Waits until there are no warnings, all members vote, and all standbys stream.
-    pub fn until_healthy(&self) -> Value {
-        self.until("nothing is odd", |cluster| {
-            let status = cluster.status()?;
-            let calm = has_no_warnings(&status) && status["writable"] == true;
-            let members = status["members"].as_array()?;
-            let at_work = |member: &Value| {
-                member["state"] == "streaming"
-                    || member["role"] == "witness"
-                    || member["name"] == status["primary"]
-            };
-            let all = members.iter().all(at_work)
-                && status["raft"]["voters"].as_u64()? == members.len() as u64;
-            (calm && all).then_some(status)
-        })
-    }
-
-    /// Waits until this member is the serving primary.
-    pub fn primary_is(&self, name: &str) -> Value {
-        self.until(&format!("{name} is primary"), |cluster| {
-            cluster.status().filter(|s| s["primary"] == name && s["writable"] == true)
-        })
-    }
-
     /// The process id of a member's database, if it is running.
     pub fn postmaster(&self, name: &str) -> Option<i32> {
         let file = self.data_dir(name).join("postmaster.pid");
@@ -431,12 +418,6 @@ impl Cluster {
 
     pub fn data_dir(&self, name: &str) -> PathBuf {
         self.member(name).dir.join("data")
-    }
-
-    /// Waits until the files that a clone has set aside are gone.
-    pub fn until_old_data_are_removed(&self, name: &str) {
-        let old = sempre_fs_util::beside(&self.data_dir(name), "old");
-        self.until("the old data are removed", |_| (!old.exists()).then_some(()));
     }
 
     /// `kill -9` of the database process.

@@ -13,22 +13,24 @@ pub fn warning<'a>(status: &'a Value, condition: Condition, words: &str) -> Opti
 impl Cluster {
     /// Waits for a warning about this condition that has these words. Returns the status.
     pub fn until_condition(&self, condition: Condition, words: &str) -> Value {
-        self.until(&format!("{} is shown with `{words}`", condition.id()), |cluster| {
-            cluster.status().filter(|status| warning(status, condition, words).is_some())
-        })
+        let what = format!("{} is shown with `{words}`", condition.id());
+        self.until_status(&what, |status| warning(status, condition, words).is_some())
     }
 
     /// Waits until no warning reports this condition.
     pub fn until_condition_ends(&self, condition: Condition) {
-        self.until(&format!("{} has ended", condition.id()), |cluster| {
-            cluster.status().filter(|status| warning(status, condition, "").is_none())
-        });
+        let what = format!("{} has ended", condition.id());
+        self.until_status(&what, |status| warning(status, condition, "").is_none());
+    }
+
+    /// Waits until the status reports that this member sends no heartbeats.
+    pub fn until_silent(&self, member: &str) -> Value {
+        self.until_condition(Condition::MemberSilent, &format!(r#""subject":"{member}""#))
     }
 
     /// Waits for these words in any warning, for a cause that several conditions can quote.
     pub fn until_warning(&self, words: &str) -> Value {
-        self.until(&format!("a warning says `{words}`"), |cluster| {
-            cluster.status().filter(|status| status["oddities"].to_string().contains(words))
-        })
+        let what = format!("a warning says `{words}`");
+        self.until_status(&what, |status| status["oddities"].to_string().contains(words))
     }
 }

@@ -1,6 +1,6 @@
 //! Test fixture: a running `sempre demo --json`.
 
-use super::{base_port, processes_below, sempre, told, until};
+use super::{base_port, processes_below, run, sempre, timers::PATIENT, told, until};
 use serde_json::Value;
 use std::{
     fs,
@@ -21,13 +21,26 @@ pub struct Demo {
 }
 
 impl Demo {
-    /// Starts a demo in the subdirectory `below` of a temporary directory.
+    /// Starts a demo in the subdirectory `below` of a temporary directory, and sets the patient timers.
     pub fn start(below: &str, arguments: &[&str]) -> Self {
         Self::by(&mut sempre(), below, arguments)
     }
 
     /// Like `start`, with a prepared command that has no arguments yet.
     pub fn by(sempre: &mut Command, below: &str, arguments: &[&str]) -> Self {
+        let demo = Self::with_default_timers(sempre, below, arguments);
+        let sites =
+            demo.ready["sites"].as_array().map_or(std::slice::from_ref(&demo.ready), Vec::as_slice);
+        for site in sites {
+            let set = ["--config", site["config"].as_str().unwrap(), "config", "set"];
+            let (code, _, err) = run(&[&set[..], &PATIENT].concat());
+            assert_eq!(code, 0, "{err}");
+        }
+        demo
+    }
+
+    /// Like `by`, for a test of the faults that the demo suggests.
+    pub fn with_default_timers(sempre: &mut Command, below: &str, arguments: &[&str]) -> Self {
         // The path must be short, because it contains Unix sockets.
         let folder = tempfile::Builder::new().prefix("sd").tempdir_in("/tmp").unwrap();
         let mut child = sempre

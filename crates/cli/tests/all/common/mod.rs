@@ -11,6 +11,7 @@ pub mod plain_server;
 pub mod preload;
 pub mod rotation;
 pub mod site;
+pub mod timers;
 pub mod waits;
 pub mod writer;
 pub mod zones;

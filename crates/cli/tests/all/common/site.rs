@@ -4,6 +4,7 @@ use super::{
     Background, base_port,
     cluster::{Cluster, Spec},
     has_no_warnings, route,
+    timers::patient_options,
 };
 use serde_json::Value;
 
@@ -13,9 +14,8 @@ impl Cluster {
         let mut standby = Cluster::configure(specs);
         let names: Vec<_> = standby.members.iter().map(|m| m.spec.name.clone()).collect();
         let token = self.site_token();
-        let mut arguments = vec!["init", "--cluster", "west", "--standby-of", &token];
-        arguments.extend(policy.iter().flat_map(|set| ["--set", set]));
-        standby.ok_at(&names[0], &arguments);
+        let init = ["init", "--cluster", "west", "--standby-of", &token];
+        standby.ok_at(&names[0], &[&init[..], &patient_options(policy)].concat());
         standby.run(&names[0]);
         names[1..].iter().for_each(|name| standby.join(name));
         standby.until_following();
@@ -37,7 +37,7 @@ impl Cluster {
     /// Waits until this standby site has no warnings, all members vote, and all databases stream.
     pub fn until_following(&self) -> Value {
         self.until("the standby site follows", |cluster| {
-            let status = cluster.status()?;
+            let status = cluster.current_status()?;
             let members = status["members"].as_array()?;
             let is_ready = status["phase"] == "following"
                 && has_no_warnings(&status)

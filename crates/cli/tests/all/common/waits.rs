@@ -1,12 +1,12 @@
 //! Waits for the status, the events, the logs and the databases of a cluster.
 
-use super::cluster::Cluster;
+use super::{cluster::Cluster, has_no_warnings};
 use serde_json::Value;
 
 impl Cluster {
     /// Waits until the status meets a condition, and returns it.
     pub fn until_status(&self, what: &str, holds: impl Fn(&Value) -> bool) -> Value {
-        self.until(what, |cluster| cluster.status().filter(&holds))
+        self.until(what, |cluster| cluster.current_status().filter(&holds))
     }
 
     /// Waits until the status has this value at a JSON pointer, and returns the status.
@@ -22,6 +22,34 @@ impl Cluster {
         self.until_status(&what, |status| status.to_string().contains(words));
     }
 
+    /// Waits until there are no warnings, all members vote, and all standbys stream.
+    pub fn until_healthy(&self) -> Value {
+        self.until_status("the cluster is healthy", |status| {
+            let members = status["members"].as_array().unwrap();
+            let is_working = |member: &Value| {
+                member["state"] == "streaming"
+                    || member["role"] == "witness"
+                    || member["name"] == status["primary"]
+            };
+            has_no_warnings(status)
+                && status["writable"] == true
+                && members.iter().all(is_working)
+                && status["raft"]["voters"] == members.len()
+        })
+    }
+
+    /// Waits until the cluster state can be changed.
+    pub fn until_quorum(&self) -> Value {
+        self.until_field("/raft/quorum", true)
+    }
+
+    /// Waits until this member is the serving primary.
+    pub fn primary_is(&self, name: &str) -> Value {
+        self.until_status(&format!("{name} is primary"), |it| {
+            it["primary"] == name && it["writable"] == true
+        })
+    }
+
     /// Waits until a primary serves, and returns its name.
     pub fn until_primary(&self) -> String {
         self.until("a primary serves", Self::serving_primary)
@@ -35,7 +63,7 @@ impl Cluster {
     }
 
     fn serving_primary(&self) -> Option<String> {
-        let status = self.status().filter(|status| status["writable"] == true)?;
+        let status = self.current_status().filter(|status| status["writable"] == true)?;
         Some(status["primary"].as_str()?.to_owned())
     }
 
@@ -62,6 +90,12 @@ impl Cluster {
         self.until(&format!("`{statement}` gives {expected} on {member}"), |cluster| {
             cluster.try_sql(member, statement).ok().filter(|output| output == expected)
         });
+    }
+
+    /// Waits until the files that a clone has set aside are gone.
+    pub fn until_old_data_are_removed(&self, name: &str) {
+        let old = sempre_fs_util::beside(&self.data_dir(name), "old");
+        self.until("the old data are removed", |_| (!old.exists()).then_some(()));
     }
 
     /// Waits until the first repository has the log up to this position.

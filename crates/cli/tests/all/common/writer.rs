@@ -12,8 +12,8 @@ use tokio_postgres::NoTls;
 
 /// The delay between two rows.
 const PAUSE: Duration = Duration::from_millis(10);
-/// The application reconnects after this time without a response.
-const TIMEOUT: Duration = Duration::from_secs(5);
+/// The application reconnects after this time without a response. It outlasts a failover.
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 #[derive(Default)]
 struct Shared {

@@ -9,9 +9,6 @@ mod unlogged;
 
 use crate::common::cluster::Cluster;
 
-/// No test here is about the detection of a silent member.
-const PATIENT: [&str; 3] = ["lease_ttl_ms=6s", "hang_ms=20s", "detect_ms=3s"];
-
 /// The standard error of a command that must succeed.
 fn messages(cluster: &Cluster, member: &str, arguments: &[&str]) -> String {
     let (code, _, messages) = cluster.at(member, arguments);

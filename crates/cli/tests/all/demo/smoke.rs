@@ -81,8 +81,6 @@ fn three_members_serve_switch_over_and_stop() {
     assert_eq!(status["agent"]["guard_pid"], first["guard_pid"]);
     assert_eq!(demo.sql("read_write", "select count(*) from t"), "2");
 
-    printed::commands_work(&demo);
-
     // Shutdown.
     demo.signal(nix::sys::signal::Signal::SIGINT);
     assert!(demo.child.wait().unwrap().success());

@@ -11,13 +11,13 @@ mod package_upgrade;
 mod smoke;
 mod team;
 
-use crate::common::{cluster::Cluster, words};
+use crate::common::{cluster::Cluster, timers::patient_options, words};
 use serde_json::{Value, json};
 
 /// A running PostgreSQL cluster with the member `m1`.
 fn single_member() -> Cluster {
     let mut cluster = Cluster::configure(vec![crate::common::cluster::data("m1")]);
-    cluster.ok_at("m1", &["init"]);
+    cluster.init("m1", &[]);
     cluster.run("m1");
     cluster.primary_is("m1");
     cluster
@@ -45,7 +45,8 @@ fn set_up(cluster: &mut Cluster, name: &str, options: &str) -> Value {
 
 /// Sets up `m1` with `first`, and joins `m2` and `m3`. Returns the connection string.
 fn set_up_three(cluster: &mut Cluster, all: &str, first: &str) -> String {
-    let done = set_up(cluster, "m1", &format!("{all} {first}"));
+    let timers = patient_options(&[]).join(" ");
+    let done = set_up(cluster, "m1", &format!("{all} {first} {timers}"));
     // The fixture reads the status without a token.
     cluster.ok_at("m1", &words("config set restrict_anonymous_reads=off"));
     for (name, token) in ["m2", "m3"].iter().zip(done["join_tokens"].as_array().unwrap()) {

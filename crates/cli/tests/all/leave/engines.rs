@@ -29,7 +29,7 @@ fn adopted_server_returns(make: &EngineSetup, topology: &str) {
     old.start(&file);
     old.run("CREATE DATABASE t; CREATE TABLE t.w (id INT PRIMARY KEY); INSERT INTO t.w VALUES (1)")
         .unwrap();
-    cluster.ok_at("a", &["init", "--engine", make.name, "--topology", topology]);
+    cluster.init("a", &["--engine", make.name, "--topology", topology]);
     cluster.run("a");
     cluster.primary_is("a");
     assert!(old.has_ended());

@@ -1,11 +1,12 @@
 //! Adoption keeps the configuration of a server, and gives it to the members that join.
 
 use crate::{
+    common::timers::patient_options,
     common::{
         cluster::{Cluster, data, query},
         program,
     },
-    operations::configuration::{PATIENT, shared, show, until_shown},
+    operations::configuration::{shared, show, until_shown},
 };
 use sempre_test_support::user::{give, instead_of_root};
 use std::{
@@ -65,8 +66,7 @@ fn members_that_join_an_adopted_debian_server_have_its_configuration() {
     }
     cluster.members[0].spec.postgres = format!("data_dir = \"{}\"", old.display());
     cluster.rewrite_config("m1");
-    let mut init = vec!["init"];
-    init.extend(PATIENT.iter().flat_map(|setting| ["--set", setting]));
+    let init = [&["init"], &patient_options(&[])[..]].concat();
 
     // A server that would not start again is not stopped.
     let broken = etc.join("conf.d/b.conf");

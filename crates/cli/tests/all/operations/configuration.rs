@@ -7,8 +7,6 @@ use crate::common::{
 use serde_json::{Value, json};
 use std::fs;
 
-pub const PATIENT: [&str; 3] = ["lease_ttl_ms=10s", "hang_ms=20s", "detect_ms=3s"];
-
 fn set(cluster: &Cluster, member: &str, settings: &[&str]) -> (i32, String, String) {
     let settings: Vec<_> = settings.iter().map(|setting| format!("postgresql.{setting}")).collect();
     let settings = settings.iter().map(String::as_str);
@@ -98,7 +96,7 @@ fn member_that_lacks_a_file_keeps_its_last_configuration(cluster: &mut Cluster) 
 /// A trial start has no data, so it cannot know that a prepared transaction needs the parameter.
 #[test]
 fn server_that_fails_to_start_uses_the_parameters_of_its_last_start() {
-    let mut cluster = Cluster::formed(vec![data("m1")], &PATIENT);
+    let mut cluster = Cluster::formed(vec![data("m1")], &[]);
     let restart = |cluster: &mut Cluster| {
         cluster.stop("m1");
         cluster.run("m1");
@@ -125,7 +123,7 @@ mod smoke {
 
     #[test]
     fn changes_are_checked_and_each_member_keeps_a_configuration_that_works() {
-        let mut cluster = Cluster::start(vec![data("m1"), data("m2"), witness("w1")], &PATIENT);
+        let mut cluster = Cluster::start(vec![data("m1"), data("m2"), witness("w1")], &[]);
         changes_that_the_server_rejects_are_refused(&cluster);
         names_and_values_are_read_as_the_server_reads_them(&cluster);
         member_that_lacks_a_file_keeps_its_last_configuration(&mut cluster);

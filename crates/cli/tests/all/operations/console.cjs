@@ -76,13 +76,7 @@ async function run({ context, page, see, look }) {
   await press("ArrowDown");
   await see("dialog input[value=db1]:checked");
   await look("switchover");
-  // A standby is refused as the target until it has reported its position.
-  for (;;) {
-    const answer = page.waitForResponse("**/ui/action");
-    await choose("dialog form:not([aria-busy]) button.main", "Switch over");
-    if ((await answer).ok()) break;
-    await see("dialog .error", "has just connected");
-  }
+  await choose("dialog form:not([aria-busy]) button.main", "Switch over");
   await see("#toast", "to db1 requested");
   await see("h1", "Accepting writes on db1");
   await ask("primary db1");

@@ -18,12 +18,9 @@ use crate::common::{
 };
 use std::process::Stdio;
 
-/// No test here is about the detection of a silent member.
-const PATIENT: [&str; 3] = ["lease_ttl_ms=5s", "hang_ms=20s", "detect_ms=2s"];
-
 /// A cluster whose servers have all started with these settings.
 fn start(members: &[&str], settings: &[&str]) -> Cluster {
-    let mut cluster = Cluster::formed(members.iter().map(|name| data(name)).collect(), &PATIENT);
+    let mut cluster = Cluster::formed(members.iter().map(|name| data(name)).collect(), &[]);
     cluster.ok(&[&["config", "set"], settings].concat());
     cluster.stop(members[0]);
     cluster.run(members[0]);

@@ -1,9 +1,6 @@
 //! `sempre operations`, and what the status and the history say of failures.
 
-use crate::{
-    common::cluster::{Cluster, data, signal, witness},
-    operations::configuration::PATIENT,
-};
+use crate::common::cluster::{Cluster, data, signal, witness};
 use nix::{sys::signal::Signal, unistd::Pid};
 use std::{
     fs,
@@ -30,7 +27,7 @@ mod smoke {
 
     #[test]
     fn operations_are_listed_awaited_and_cancelled() {
-        let cluster = Cluster::start(vec![data("m1"), data("m2")], &PATIENT);
+        let cluster = Cluster::start(vec![data("m1"), data("m2")], &[]);
         cluster.ok(&["switchover", "--at", "2099-01-01T00:00:00Z", "--yes"]);
         assert!(cluster.ok(&["status"]).contains("operation 1, switchover: it is scheduled"));
         cluster.ok(&["operations", "--cancel", "1", "--yes"]);
@@ -49,7 +46,7 @@ mod smoke {
 
 #[test]
 fn rolling_restart_refuses_a_rotation_and_stops_when_it_is_cancelled() {
-    let cluster = Cluster::start(vec![data("m1"), data("m2"), data("m3")], &PATIENT);
+    let cluster = Cluster::start(vec![data("m1"), data("m2"), data("m3")], &[]);
     let (child, pid) = suspended_rolling_restart(&cluster);
     cluster.until("the rotation is refused for the rolling restart", |cluster| {
         let (code, _, error) = cluster.at("m1", &["rotate", "token", "--yes"]);
@@ -65,7 +62,7 @@ fn rolling_restart_refuses_a_rotation_and_stops_when_it_is_cancelled() {
 
 #[test]
 fn rolling_restart_fails_when_its_command_is_killed() {
-    let cluster = Cluster::start(vec![data("m1"), data("m2"), data("m3")], &PATIENT);
+    let cluster = Cluster::start(vec![data("m1"), data("m2"), data("m3")], &[]);
     let (mut child, _) = suspended_rolling_restart(&cluster);
     child.kill().unwrap();
     child.wait().unwrap();
@@ -74,7 +71,7 @@ fn rolling_restart_fails_when_its_command_is_killed() {
 
 #[test]
 fn stall_includes_the_time_before_a_manual_failover() {
-    let cluster = Cluster::start(vec![data("m1"), data("m2")], &PATIENT);
+    let cluster = Cluster::start(vec![data("m1"), data("m2")], &[]);
     cluster.ok(&["pause"]);
     cluster.kill_database("m1");
     let (killed, outage) = (Instant::now(), Duration::from_secs(8));
@@ -113,7 +110,7 @@ fn primary_that_loses_its_data_is_replaced_although_a_restart_is_preferred() {
 
 #[test]
 fn removal_names_what_depended_on_the_member() {
-    let cluster = Cluster::start(vec![data("m1"), data("m2"), witness("m3")], &PATIENT);
+    let cluster = Cluster::start(vec![data("m1"), data("m2"), witness("m3")], &[]);
     cluster.ok(&["config", "set", "preferred_member=m2"]);
     cluster.ok(&["switchover", "--to", "m2", "--at", "2099-01-01T00:00:00Z", "--yes"]);
     let (_, _, asked) = cluster.at("m1", &["remove", "m2"]);

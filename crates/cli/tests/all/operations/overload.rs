@@ -10,7 +10,7 @@ use std::{fs, thread, time::Duration};
 #[test]
 fn overloaded_primary_is_not_taken_for_hung() {
     let sessions = 4 * thread::available_parallelism().unwrap().get() + 2;
-    let cluster = Cluster::formed(vec![data("m1")], &[]);
+    let cluster = Cluster::formed(vec![data("m1")], &["hang_ms=2s"]);
     cluster.ok(&["config", "set", &format!("parameters.max_connections={}", sessions + 100)]);
     cluster.until("a restart is pending", |cluster| {
         cluster.status()?["members"][0]["database"]["pending_restart"].get(0).map(drop)

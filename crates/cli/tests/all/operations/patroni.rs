@@ -14,8 +14,6 @@ use std::{
     process::Command,
 };
 
-/// Timing is not the subject here.
-const PATIENT: [&str; 3] = ["lease_ttl_ms=10s", "hang_ms=20s", "detect_ms=3s"];
 /// The user ID of `nobody`.
 const NOBODY: u32 = 65_534;
 
@@ -134,7 +132,7 @@ mod smoke {
 
     #[test]
     fn cluster_accepts_the_input_of_patroni_and_psql_users() {
-        let cluster = Cluster::formed(vec![data("m1")], &PATIENT);
+        let cluster = Cluster::formed(vec![data("m1")], &[]);
         patroni_documents_configure_the_server(&cluster);
         config_set_accepts_patroni_spellings(&cluster);
         times_printed_by_psql_schedule_a_restart(&cluster);

@@ -2,7 +2,7 @@
 
 use crate::{
     common::cluster::{Cluster, data, witness},
-    operations::configuration::{PATIENT, show},
+    operations::configuration::show,
 };
 use serde_json::{Value, json};
 use std::{
@@ -55,8 +55,8 @@ fn set_max_connections(cluster: &Cluster, value: &str) {
 #[test]
 fn rolling_restart_does_not_wait_for_a_delayed_standby() {
     let delayed = data("m3").tags("replay_delay_ms = 3600000");
-    let policy = [&PATIENT[..], &[DRAIN]].concat();
-    let cluster = Cluster::start(vec![data("m1"), data("m2"), delayed], &policy);
+
+    let cluster = Cluster::start(vec![data("m1"), data("m2"), delayed], &[DRAIN]);
     let before = cluster.postmaster("m3");
     assert_eq!(roll(&cluster, &[])["warnings"], json!([]));
     assert_eq!(cluster.status().unwrap()["primary"], "m2");
@@ -92,7 +92,7 @@ fn rolling_restart_runs_replaced_binaries_when_no_standby_may_be_promoted() {
         (spec.postgres, spec.binary) = (format!("bin_dir = {bin:?}"), Some(bin.join("sempre")));
         cluster.rewrite_config(name);
     }
-    cluster.form(&[&PATIENT[..], &[DRAIN]].concat());
+    cluster.form(&[DRAIN]);
     cluster.join("m2");
     cluster.until_field("/members/1/state", "streaming");
     install("new");
@@ -125,10 +125,7 @@ mod smoke {
 
     #[test]
     fn rolling_restart_raises_and_lowers_a_limit_without_client_errors() {
-        let mut cluster = Cluster::start(
-            vec![data("m1"), data("m2"), witness("w1")],
-            &[&PATIENT[..], &[DRAIN]].concat(),
-        );
+        let mut cluster = Cluster::start(vec![data("m1"), data("m2"), witness("w1")], &[DRAIN]);
         let idle = cluster.ok(&["restart", "--rolling", "--pending"]);
         assert_eq!(idle, "restarted: none; m1 is the primary\n");
         set_max_connections(&cluster, "120");

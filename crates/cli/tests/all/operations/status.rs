@@ -41,7 +41,7 @@ fn script_sees_each_result_and_restarts_follow_the_safe_order() {
 
 #[test]
 fn paused_replay_and_a_blocked_agent_are_reported_without_a_failover() {
-    let cluster = Cluster::start(vec![data("m1"), data("m2"), data("m3")], &[]);
+    let cluster = Cluster::start(vec![data("m1"), data("m2"), data("m3")], &["hang_ms=2s"]);
     let (primary, standby) = (cluster.member("m1"), cluster.member("m2"));
     query(&standby.direct(), "select pg_wal_replay_pause()").unwrap();
     cluster.until_condition(Condition::ReplayPaused, "replay is paused on m2");

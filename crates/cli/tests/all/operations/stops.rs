@@ -49,10 +49,14 @@ fn member<'a>(status: &'a Value, name: &str) -> &'a Value {
     status["members"].as_array().unwrap().iter().find(|member| member["name"] == name).unwrap()
 }
 
-/// Waits until a member has been silent for longer than both the lease and the router's wait.
+/// Waits until a member has been silent for longer than both the lease and the routers' wait, which
+/// is 5 s more than `detect_ms`.
 fn until_long_silent(cluster: &Cluster, name: &str) -> Value {
-    cluster.until_status("the agent has been silent for 6 s", |status| {
-        member(status, name)["age_ms"].as_u64() > Some(6_000)
+    let policy = cluster.json(&["config", "show"])["policy"].take();
+    let [lease_ms, detect_ms] =
+        ["lease_ttl_ms", "detect_ms"].map(|key| policy[key].as_u64().unwrap());
+    cluster.until_status("the agent has long been silent", |status| {
+        member(status, name)["age_ms"].as_u64() > Some(lease_ms.max(detect_ms + 5_000) + 500)
     })
 }
 
@@ -160,6 +164,7 @@ fn server_started_by_hand_is_killed_and_a_hung_standby_is_restarted() {
     let mut names = ["m1", "m2", "m3"].into_iter();
     let standby = names.find(|name| status["primary"] != *name).unwrap();
     let hung = cluster.postmaster(standby).unwrap();
+    cluster.ok(&["config", "set", "hang_ms=2s"]);
     signal(Pid::from_raw(hung), Signal::SIGSTOP);
     cluster.until("the standby is restarted", |c| c.postmaster(standby).filter(|pid| *pid != hung));
     assert!(has_event(&cluster, "hung-standby"));

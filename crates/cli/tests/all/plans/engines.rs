@@ -11,7 +11,7 @@ fn cluster(engine: &str, bin_dir: Option<PathBuf>) -> Cluster {
     let more = bin_dir.map(|dir| format!("[{engine}]\nbin_dir = '{}'", dir.display()));
     let spec = Spec { more: more.unwrap_or_default(), ..data("m1") };
     let mut cluster = Cluster::configure(vec![spec]);
-    cluster.ok_at("m1", &["init", "--engine", engine]);
+    cluster.init("m1", &["--engine", engine]);
     cluster.run("m1");
     cluster.primary_is("m1");
     cluster.add_repository();

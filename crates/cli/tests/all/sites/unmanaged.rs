@@ -36,7 +36,7 @@ fn unmanaged_server_is_migrated_without_loss() {
     assert_eq!(query(&source, roles).unwrap(), "0");
 
     let writer = Writer::start(&source, 0);
-    site.ok_at("m1", &["init", "--standby-of", &uri("postgres", port)]);
+    site.init("m1", &["--standby-of", &uri("postgres", port)]);
     site.run("m1");
     site.join("m2");
     let status = site.until_following();

@@ -2,7 +2,7 @@
 
 use super::{paired, stays_standby, until_paired};
 use crate::{
-    common::{cluster::witness, demo::Demo},
+    common::{cluster::witness, demo::Demo, sempre},
     upgrade::rolling::start_writer,
 };
 use sempre_model::Condition;
@@ -12,7 +12,7 @@ use std::{fs, process::Command};
 fn third_member_joins_and_leaves_without_a_restart_of_the_primary() {
     let (mut cluster, _bucket) = paired();
     let (writer, database) = (start_writer(&cluster), cluster.postmaster("a"));
-    cluster.ok(&["config", "set", "lease_ttl_ms=6s"]);
+
     cluster.place(witness("c"));
     cluster.join("c");
     assert_eq!(cluster.until_healthy()["tie_breaker"]["state"], "unused");
@@ -72,7 +72,8 @@ fn recover_claims_the_tie_breaker_and_keeps_it() {
 
 #[test]
 fn demo_shows_a_takeover() {
-    let demo = Demo::start("demo", &["--members", "2", "--tie-breaker"]);
+    let demo =
+        Demo::with_default_timers(&mut sempre(), "demo", &["--members", "2", "--tie-breaker"]);
     demo.console_shows("", "Tie-breaker main: ready");
     let suggested = demo.ready["commands"]
         .as_array()
@@ -105,6 +106,7 @@ fn clean_stops_in_quick_succession_need_no_repository() {
         cluster.until_condition(Condition::OnlyVoter, &format!("{other} is the only voter"));
         cluster.primary_is(other);
         writer.goes_on();
+        cluster.until_silent(stopped);
         cluster.refused(
             &["failover", "--to", stopped, "--allow-data-loss", "--yes"],
             "is unreachable",

@@ -28,11 +28,13 @@ fn unsuitable_repository_is_refused_and_nothing_changes() {
         assert!(cluster.status().unwrap()["tie_breaker"].is_null());
     }
     // A claim takes four requests, and the default lease leaves 1.25 s.
+    cluster.use_default_timers();
     bucket.server.behave(Behaviour { latency: Duration::from_millis(330), ..Behaviour::default() });
     let error = cluster.refused(&SET, "the tie-breaker was not set");
     assert!(error.contains("lease_ttl_ms="), "{error}");
     assert!(cluster.status().unwrap()["tie_breaker"].is_null());
     bucket.server.behave(Behaviour::default());
+    cluster.use_patient_timers();
     cluster.ok(&SET);
     cluster.refused(&["backup", "detach", "main", "--yes"], "main is the tie-breaker");
     cluster.ok(&["tie-breaker", "remove"]);

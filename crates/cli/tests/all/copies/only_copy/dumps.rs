@@ -1,6 +1,5 @@
 //! Loading the output of `pg_dumpall`.
 
-use super::PATIENT;
 use crate::common::{
     cluster::{Cluster, data},
     program, psql, told,
@@ -9,10 +8,10 @@ use std::process::Command;
 
 #[test]
 fn dump_of_another_cluster_loads_and_leaves_the_agents_in_control() {
-    let other = Cluster::formed(vec![data("o1")], &PATIENT);
+    let other = Cluster::formed(vec![data("o1")], &[]);
     other.sql("o1", "create table moved as select 1; create role app login");
     other.sql("o1", "create database shop owner app");
-    let cluster = Cluster::start(vec![data("m1"), data("m2")], &PATIENT);
+    let cluster = Cluster::start(vec![data("m1"), data("m2")], &[]);
     let file = other.folder.path().join("dump.sql");
     for (options, next) in [(&[][..], "m2"), (&["--clean", "--if-exists"], "m1")] {
         let mut dump = Command::new(program("pg_dumpall"));
@@ -35,7 +34,7 @@ fn dump_of_another_cluster_loads_and_leaves_the_agents_in_control() {
 /// The agent must log in again while `DROP DATABASE` blocks logins and waits for its old sessions.
 #[test]
 fn database_postgres_can_be_dropped_right_after_the_role_of_the_agent() {
-    let cluster = Cluster::start(vec![data("m1"), data("m2")], &PATIENT);
+    let cluster = Cluster::start(vec![data("m1"), data("m2")], &[]);
     // A failed login leaves the router with an idle session for its lookups, and an empty pool.
     let stranger = format!("{}&user=nobody", cluster.member("m1").read_write());
     let (_, _, refusal) = told(psql().args([&stranger, "-c", "select 1"]).output().unwrap());

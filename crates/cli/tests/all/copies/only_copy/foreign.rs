@@ -1,6 +1,5 @@
 //! A server with other data than the cluster's gets no signal.
 
-use super::PATIENT;
 use crate::common::{
     base_port,
     cluster::{Cluster, data, dsn, query},
@@ -22,7 +21,7 @@ fn unrelated_server_survives_a_join_and_the_return_of_a_killed_member() {
         cluster.until_warning("belongs to another cluster");
         assert_eq!(query(&other, "select o.* from other o, pg_sleep(2)").unwrap(), "kept");
     };
-    cluster.form(&PATIENT);
+    cluster.form(&[]);
     cluster.place(data("m2").postgres(&format!("data_dir = {dir:?}")));
     cluster.join("m2");
     survives(&cluster);

@@ -1,11 +1,10 @@
 //! A removed site stays fenced.
 
-use super::PATIENT;
 use crate::common::cluster::{Cluster, data};
 use sempre_model::Condition;
 
 fn pair() -> (Cluster, Cluster) {
-    let policy = [&PATIENT[..], &["durability=async"]].concat();
+    let policy = ["durability=async"];
     let east = Cluster::start(vec![data("a1")], &policy);
     let west = east.standby_site(vec![data("b1")], &policy);
     (east, west)

@@ -1,6 +1,5 @@
 //! Automatic rewinds save what they discard, and take one member at a time.
 
-use super::PATIENT;
 use crate::common::cluster::{Cluster, data};
 use std::fs;
 
@@ -11,7 +10,7 @@ fn promote(cluster: &Cluster, name: &str) {
 
 #[test]
 fn diverged_members_are_repaired_in_turn_and_only_if_their_wal_is_saved() {
-    let mut cluster = Cluster::start(vec![data("m1"), data("m2"), data("m3")], &PATIENT);
+    let mut cluster = Cluster::start(vec![data("m1"), data("m2"), data("m3")], &[]);
     promote(&cluster, "m2");
     promote(&cluster, "m3");
     cluster.until_status_says("waiting for the repair of");

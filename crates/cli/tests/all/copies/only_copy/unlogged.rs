@@ -1,6 +1,6 @@
 //! Unlogged tables and sequences are named before they are lost.
 
-use super::{PATIENT, messages};
+use super::messages;
 use crate::common::{
     base_port,
     cluster::{Cluster, data, dsn, query},
@@ -10,7 +10,7 @@ use sempre_model::Condition;
 
 #[test]
 fn join_status_and_switchover_name_unlogged_tables_and_a_rolling_restart_keeps_them() {
-    let mut cluster = Cluster::formed(vec![data("m1"), data("m2")], &PATIENT);
+    let mut cluster = Cluster::formed(vec![data("m1"), data("m2")], &[]);
     cluster.sql("m1", "create database shop");
     let shop = cluster.member("m1").direct().replace("/postgres?", "/shop?");
     let tables = r#"create unlogged table "Cart's" (id serial); insert into "Cart's" default values;

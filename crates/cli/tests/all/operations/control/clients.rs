@@ -1,6 +1,5 @@
 //! The server keeps a client that does not read, and gives up one that is unreachable.
 
-use super::PATIENT;
 use crate::common::{
     cluster::{Cluster, data},
     psql,
@@ -13,7 +12,7 @@ const DROP_ALL: SockFilter = SockFilter::new(0x06, 0, 0, 0);
 
 #[tokio::test(flavor = "multi_thread")]
 async fn paused_export_outlasts_the_session_of_a_lost_client() {
-    let cluster = Cluster::formed(vec![data("m1")], &PATIENT);
+    let cluster = Cluster::formed(vec![data("m1")], &[]);
     let member = cluster.member("m1");
     let copy = "copy (select repeat('x', 999) from generate_series(1, 80000)) to stdout";
     let export =

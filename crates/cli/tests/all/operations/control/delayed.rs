@@ -1,6 +1,5 @@
 //! A delayed standby keeps its delay, and nothing waits for it.
 
-use super::PATIENT;
 use crate::common::{
     cluster::{Cluster, data, query, signal},
     has_no_warnings,
@@ -30,8 +29,7 @@ mod smoke {
             data("m2"),
             data("m3").tags("replay_delay_ms = 3_600_000"),
         ]);
-        cluster
-            .form(&[&PATIENT[..], &["route_max_lag_bytes=1MB", "sync_timeout_ms=1min"]].concat());
+        cluster.form(&["route_max_lag_bytes=1MB", "sync_timeout_ms=1min"]);
         cluster.sql("m1", "create table precious as select 42 n");
         cluster.join("m3");
         until_received(&cluster);

@@ -1,6 +1,5 @@
 //! The `[parameters]` table overrides the cluster's parameters on one member.
 
-use super::PATIENT;
 use crate::common::cluster::{Cluster, data};
 use sempre_model::Condition;
 
@@ -13,7 +12,7 @@ fn reload(cluster: &mut Cluster, member: &str, lines: &str) -> (i32, String, Str
 
 #[test]
 fn member_parameters_are_checked_applied_shown_and_not_cloned() {
-    let mut cluster = Cluster::formed(vec![data("m1"), data("m2")], &PATIENT);
+    let mut cluster = Cluster::formed(vec![data("m1"), data("m2")], &[]);
     let own = "Work_Mem = '9MB'\nenable_seqscan = false\nrandom_page_cost = 1.5\napp.shard = 7";
     assert_eq!(reload(&mut cluster, "m1", own).0, 0);
     for (name, value) in [

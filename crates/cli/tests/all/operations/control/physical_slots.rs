@@ -1,6 +1,5 @@
 //! Users' physical replication slots survive a change of primary.
 
-use super::PATIENT;
 use crate::common::{
     Background,
     cluster::{Cluster, data, witness},
@@ -15,7 +14,7 @@ const POSITION: &str = "select restart_lsn from pg_replication_slots where slot_
 
 #[test]
 fn pg_receivewal_has_no_gap_after_a_failover_and_a_switchover() {
-    let mut cluster = Cluster::start(vec![data("m1"), data("m2"), witness("w1")], &PATIENT);
+    let mut cluster = Cluster::start(vec![data("m1"), data("m2"), witness("w1")], &[]);
     cluster.add_hba(r#""host replication all 127.0.0.0/8 trust""#);
     let (code, _, error) = cluster.at("m1", &["config", "set", "physical_slots=a-b"]);
     assert!(code == 2 && error.contains("not a slot name"), "{error}");

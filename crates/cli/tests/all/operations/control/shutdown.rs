@@ -1,6 +1,6 @@
 //! A restart waits for a shutdown that advances, and reports one that it had to force.
 
-use super::{PATIENT, start};
+use super::start;
 use crate::common::cluster::{Cluster, data, signal};
 use nix::{sys::signal::Signal, unistd::Pid};
 use std::{
@@ -11,7 +11,7 @@ use std::{
 #[test]
 #[ignore = "needs strace"]
 fn restart_waits_for_a_slow_checkpoint_and_reports_a_stuck_one() {
-    let cluster = Cluster::formed(vec![data("m1")], &PATIENT);
+    let cluster = Cluster::formed(vec![data("m1")], &[]);
     let fill =
         "create unlogged table carts as select ''::char(1000) from generate_series(1, 10000)";
     cluster.sql("m1", fill);
@@ -64,7 +64,8 @@ fn silent_consumer_stays_connected_and_does_not_force_a_shutdown() {
 #[test]
 fn restarted_primary_does_not_commit_alone() {
     // The standbys reconnect only after the leader has seen the primary without them.
-    let cluster = start(&["m1", "m2", "m3"], &["postgresql.wal_retrieve_retry_interval=1s"]);
+    let settings = ["postgresql.wal_retrieve_retry_interval=1s", "sync_timeout_ms=1s"];
+    let cluster = start(&["m1", "m2", "m3"], &settings);
     let before = cluster.events();
     let is_alone = |event: &serde_json::Value| event.to_string().contains("relies on 0 of");
     assert!(before.iter().any(is_alone), "the first join is reported in these words");
