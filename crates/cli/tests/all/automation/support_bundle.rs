@@ -62,7 +62,7 @@ fn plant(cluster: &Cluster, receiver: &TcpListener) -> Vec<String> {
         "select 'Hidden-value'::int",
         "create table u (a text unique); insert into u values ('Hidden-row'), ('Hidden-row')",
     ] {
-        cluster.try_sql("m1", statement).unwrap_err();
+        assert!(cluster.try_sql("m1", statement).unwrap_err().contains("ERROR:"));
     }
     let dir = &cluster.member("m1").dir;
     let read = |file: &str| fs::read_to_string(dir.join(file)).unwrap();

@@ -4,8 +4,9 @@ use crate::common::{
     cluster::{Cluster, data, query, witness},
     writer::Writer,
 };
+use sempre_model::Condition;
 use serde_json::Value;
-use std::{path::PathBuf, time::Duration};
+use std::path::PathBuf;
 
 pub fn json(text: &str) -> Value {
     serde_json::from_str(text).unwrap()
@@ -50,10 +51,9 @@ fn restore_recovers_all_rows_after_failover_and_total_loss() {
     // Choose a recovery target shortly before the end.
     let direct = cluster.member(cluster.last_change()["primary"].as_str().unwrap()).direct();
     let rows = query(&direct, "select count(*) from w").unwrap();
-    std::thread::sleep(Duration::from_millis(1_100));
-    let now = "to_char(clock_timestamp() at time zone 'UTC', 'YYYY-MM-DD\"T\"HH24:MI:SS\"Z\"')";
+    let now = "to_char(clock_timestamp() at time zone 'UTC', 'YYYY-MM-DD\"T\"HH24:MI:SS.MS\"Z\"')";
     let then = query(&direct, &format!("select {now}")).unwrap();
-    std::thread::sleep(Duration::from_millis(1_100));
+    writer.goes_on();
     let acknowledged = writer.stop();
     cluster.until_wal_archived();
 
@@ -154,9 +154,7 @@ fn backup_commands_report_results_and_refusals() {
     };
     let (code, _, err) = drill("psql -Atc 'select 1/0'");
     assert!(code == 1 && err.contains("division by zero"), "{err}");
-    cluster.until("a drill that failed is odd", |cluster| {
-        cluster.ok(&["status"]).contains("the last drill could not restore").then_some(())
-    });
+    cluster.until_condition(Condition::DrillFailed, "the last drill could not restore");
     let (code, out, err) = drill("psql -Atc 'select count(*) from w'");
     assert_eq!(code, 0, "{err}");
     let proof = json(&out);
@@ -168,9 +166,7 @@ fn backup_commands_report_results_and_refusals() {
     });
     assert!(!status["oddities"].to_string().contains("drill"), "{status}");
     cluster.ok(&["config", "set", "backup_rto_ms=1", "backup_keep_last=1"]);
-    cluster.until("the target is missed", |cluster| {
-        cluster.ok(&["status"]).contains("backup_rto_ms").then_some(())
-    });
+    cluster.until_condition(Condition::RestoreTooSlow, "backup_rto_ms");
 
     // Excess backups are pruned by the next backup or on request, and a dry run lists them.
     cluster.ok(&["backup", "hold", "latest"]);

@@ -8,12 +8,13 @@ fn cancel_ends_a_file_backup_an_image_backup_and_a_scheduled_drill() {
     let check = "[drill]\nchecks = [\"while psql -c 'select 1'; do sleep 0.2; done\"]";
     let cluster = Cluster::formed(vec![data("m1").route(check)], &["backup_max_bytes_per_s=10kB"]);
     cluster.add_repository();
+    cluster.until_newest_level();
     let source = cluster.shared_dir("source").join("disk");
     fs::write(&source, vec![7; 8 << 20]).unwrap();
     for kind in ["files", "images"] {
         let add =
             ["backup", kind, "add", "x", "--member", "m1", "--path", source.to_str().unwrap()];
-        cluster.until("the feature level allows it", |c| (c.at("m1", &add).0 == 0).then_some(()));
+        cluster.ok(&add);
         let option = format!("--{kind}");
         cluster.refused(&["backup", "cancel", &option, "x"], "SEMPRE-0013");
         std::thread::scope(|scope| {

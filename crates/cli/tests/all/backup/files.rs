@@ -38,6 +38,7 @@ mod smoke {
     fn file_backups_follow_schedule_and_restore_after_total_loss() {
         let mut cluster = Cluster::formed(vec![data("m1"), witness("w1")], &[]);
         cluster.join("w1");
+        cluster.until_field("/raft/voters", 2);
         let repository = cluster.shared_dir("repository");
         let uploads = cluster.shared_dir("uploads");
         write(&uploads.join("picture"), &[7; 200_000], 0o644);

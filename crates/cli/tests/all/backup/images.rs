@@ -63,9 +63,8 @@ fn image_in_s3_needs_few_requests_and_reports_object_lock() {
     let disk = cluster.shared_dir("disks").join("vm.raw");
     let mut content = write(&disk, 0, &vec![7; 16 * MB as usize]);
     let add = format!("backup images add vm --member m1 --path {}", disk.display());
-    cluster.until("the feature level allows images", |c| {
-        (c.at("m1", &words(&add)).0 == 0).then_some(())
-    });
+    cluster.until_newest_level();
+    cluster.ok(&words(&add));
     let requests = |kind: &str| {
         let log = server.take_log().into_iter();
         log.filter(|request| request.kind == kind && request.uri.contains("/vm/packs/")).count()
@@ -94,13 +93,13 @@ mod smoke {
         checking.more = "[drill.image_checks]\nvm = 'grep -q second \"$SEMPRE_IMAGE\"'".into();
         let mut cluster = Cluster::formed(vec![data("m1"), checking], &[]);
         cluster.join("w1");
+        cluster.until_field("/raft/voters", 2);
         let (repository, disks) = (cluster.shared_dir("repository"), cluster.shared_dir("disks"));
         let disk = disks.join("vm.raw");
         cluster.ok(&["backup", "init", "main", "--dir", repository.to_str().unwrap()]);
         let add = format!("backup images add vm --member w1 --path {}", disk.display());
-        cluster.until("the feature level allows images", |c| {
-            (c.at("m1", &words(&add)).0 == 0).then_some(())
-        });
+        cluster.until_newest_level();
+        cluster.ok(&words(&add));
         fails(&cluster, &add, "already exists");
         fails(&cluster, "backup images add Vm --member w1 --path /a", "not a valid image name");
         fails(&cluster, "backup images add a --member w1 --path a.raw", "absolute path");

@@ -6,8 +6,7 @@ use crate::common::{
 };
 
 fn repository(cluster: &Cluster) {
-    let folder = cluster.shared_dir("repository");
-    cluster.ok(&["backup", "init", "main", "--folder", folder.to_str().unwrap()]);
+    cluster.add_repository();
     cluster.ok(&["backup", "run"]);
 }
 
@@ -79,80 +78,72 @@ fn refusal_names_the_missing_standby() {
 }
 
 #[test]
-fn single_member_restores_in_place() {
-    let cluster = Cluster::formed(vec![data("m1")], &[]);
-    repository(&cluster);
+fn in_place_restore_undoes_delete_and_can_be_undone() {
+    let cluster = Cluster::start(vec![data("m1"), data("m2"), data("m3")], &[]);
     let m1 = cluster.member("m1").direct();
-    query(&m1, "create table kept (i int); insert into kept values (1)").unwrap();
-    query(&m1, "select pg_create_restore_point('before two')").unwrap();
-    query(&m1, "insert into kept values (2)").unwrap();
+    query(&m1, "create table kept (i int)").unwrap();
+    repository(&cluster);
+    query(&m1, "insert into kept select generate_series(1, 3)").unwrap();
+    let before =
+        query(&m1, "select to_char(clock_timestamp(), 'YYYY-MM-DD\"T\"HH24:MI:SS.MSOF:00')")
+            .unwrap();
+    query(&m1, "delete from kept where i < 3").unwrap();
+    query(&m1, "insert into kept values (4)").unwrap();
     cluster.until_flushed(cluster.wal_end("m1"));
-    cluster.ok(&["restore", "--in-place", "--to-name", "before two", "--yes"]);
-    assert_eq!(rows(&cluster, "m1"), "1");
-    cluster.until("it takes writes", |cluster| {
-        cluster.try_sql("m1", "insert into kept values (3)").ok()
-    });
+
+    // Invalid requests are refused before anything changes.
+    refused(&cluster, &[], "no recovery target");
+    refused(&cluster, &["--to-time", "2001-01-01T00:00:00Z"], "before the first backup");
+    refused(&cluster, &["--to-time", &before, "--member", "m1"], "is the primary");
+    refused(&cluster, &["--cancel"], "no in-place restore");
+
+    let writer = Writer::start(&cluster.member("m1").read_write(), 0);
+    writer.goes_on();
+    let old = timeline(&cluster);
+    let told = cluster.ok(&["restore", "--in-place", "--to-time", &before, "--yes"]);
+    let now = primary(&cluster);
+    assert!(now != "m1" && told.contains(&format!("{now} is the primary")), "{told}");
+    assert_eq!(rows(&cluster, &now), "1,2,3");
+    writer.goes_on();
+    cluster.until_healthy();
+    for name in ["m1", "m2", "m3"] {
+        cluster.until("all have the same", |cluster| {
+            try_rows(cluster, name).ok().filter(|rows| rows == "1,2,3")
+        });
+    }
+    drop(writer.stop());
+    cluster.sql(&now, "insert into kept values (5)");
+    cluster.until_flushed(cluster.wal_end(&now));
+
+    // The target was too early, and the abandoned timeline can still be restored.
+    let again = timeline(&cluster);
+    assert!(again > old);
+    cluster.ok(&["restore", "--in-place", "--timeline", &old.to_string(), "--to-latest", "--yes"]);
+    let now = primary(&cluster);
+    assert_eq!(rows(&cluster, &now), "3,4");
+    cluster.until_healthy();
+    assert!(cluster.status().unwrap()["in_place"].is_null());
+    let other_history = sempre_model::codes::OTHER_HISTORY.to_string();
+    for log in cluster.members.iter().map(|member| member.log()) {
+        assert!(!log.contains(&other_history), "{log}");
+    }
 }
 
 mod smoke {
     use super::*;
 
     #[test]
-    fn in_place_restore_undoes_delete_and_can_be_undone() {
-        let cluster = Cluster::start(vec![data("m1"), data("m2"), data("m3")], &[]);
-        let m1 = cluster.member("m1").direct();
-        query(&m1, "create table kept (i int)").unwrap();
+    fn single_member_restores_in_place() {
+        let cluster = Cluster::formed(vec![data("m1")], &[]);
         repository(&cluster);
-        query(&m1, "insert into kept select generate_series(1, 3)").unwrap();
-        let before =
-            query(&m1, "select to_char(clock_timestamp(), 'YYYY-MM-DD\"T\"HH24:MI:SS.MSOF:00')")
-                .unwrap();
-        query(&m1, "delete from kept where i < 3").unwrap();
-        query(&m1, "insert into kept values (4)").unwrap();
+        let m1 = cluster.member("m1").direct();
+        query(&m1, "create table kept (i int); insert into kept values (1)").unwrap();
+        query(&m1, "select pg_create_restore_point('before two')").unwrap();
+        query(&m1, "insert into kept values (2)").unwrap();
         cluster.until_flushed(cluster.wal_end("m1"));
-
-        // Invalid requests are refused before anything changes.
-        refused(&cluster, &[], "no recovery target");
-        refused(&cluster, &["--to-time", "2001-01-01T00:00:00Z"], "before the first backup");
-        refused(&cluster, &["--to-time", &before, "--member", "m1"], "is the primary");
-        refused(&cluster, &["--cancel"], "no in-place restore");
-
-        let writer = Writer::start(&cluster.member("m1").read_write(), 0);
-        writer.goes_on();
-        let old = timeline(&cluster);
-        let told = cluster.ok(&["restore", "--in-place", "--to-time", &before, "--yes"]);
-        let now = primary(&cluster);
-        assert!(now != "m1" && told.contains(&format!("{now} is the primary")), "{told}");
-        assert_eq!(rows(&cluster, &now), "1,2,3");
-        writer.goes_on();
-        cluster.until_healthy();
-        for name in ["m1", "m2", "m3"] {
-            cluster.until("all have the same", |cluster| {
-                try_rows(cluster, name).ok().filter(|rows| rows == "1,2,3")
-            });
-        }
-        drop(writer.stop());
-        cluster.sql(&now, "insert into kept values (5)");
-        cluster.until_flushed(cluster.wal_end(&now));
-
-        // The target was too early, and the abandoned timeline can still be restored.
-        let again = timeline(&cluster);
-        assert!(again > old);
-        cluster.ok(&[
-            "restore",
-            "--in-place",
-            "--timeline",
-            &old.to_string(),
-            "--to-latest",
-            "--yes",
-        ]);
-        let now = primary(&cluster);
-        assert_eq!(rows(&cluster, &now), "3,4");
-        cluster.until_healthy();
-        assert!(cluster.status().unwrap()["in_place"].is_null());
-        let other_history = sempre_model::codes::OTHER_HISTORY.to_string();
-        for log in cluster.members.iter().map(|member| member.log()) {
-            assert!(!log.contains(&other_history), "{log}");
-        }
+        cluster.ok(&["restore", "--in-place", "--to-name", "before two", "--yes"]);
+        assert_eq!(rows(&cluster, "m1"), "1");
+        cluster.primary_is("m1");
+        cluster.sql("m1", "insert into kept values (3)");
     }
 }

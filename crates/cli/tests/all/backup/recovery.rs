@@ -4,6 +4,7 @@ use crate::common::{
     cluster::{Cluster, data, query},
     text,
 };
+use sempre_model::Condition;
 use std::{fs, path::Path, process::Command};
 
 #[test]
@@ -16,7 +17,8 @@ fn new_cluster_takes_over_the_repository_with_the_saved_configuration() {
     let with = |words: &[&'static str]| [words, &at[..]].concat();
     let receiver = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let add = ["webhook", "add", "pager", &format!("http://{}/", receiver.local_addr().unwrap())];
-    old.until("the feature level allows webhooks", |c| (c.at("m1", &add).0 == 0).then_some(()));
+    old.until_newest_level();
+    old.ok(&add);
     old.ok(&["backup", "run"]);
     old.ok(&["backup", "detach", "main", "--yes"]);
     let said =
@@ -44,7 +46,8 @@ fn new_cluster_takes_over_the_repository_with_the_saved_configuration() {
     let direct = new.member("m1").direct();
     let state = "select count(*) || current_setting('work_mem') from w";
     assert_eq!(new.until("it serves", |_| query(&direct, state).ok()), "133MB");
-    assert!(query(&format!("{direct} user=intruder"), "select 1").is_err());
+    let refusal = query(&format!("{direct}&user=intruder"), "select 1").unwrap_err();
+    assert!(refusal.contains("pg_hba.conf rejects"), "{refusal}");
     assert_eq!(new.json(&["config", "show"])["policy"]["backup_keep_last"], 7);
     assert_eq!(new.status().unwrap()["cluster"], "test");
     new.ok(&["webhook", "remove", "pager"]);
@@ -98,7 +101,7 @@ fn missing_wal_is_reported_and_closed_by_a_backup_of_the_standby() {
         fs::read_dir(folder.join("wal/00000001")).unwrap().map(|e| e.unwrap().path()).collect();
     segments.sort();
     fs::remove_file(&segments[segments.len() - 2]).unwrap();
-    cluster.until_status_says("WAL is missing in repository main");
+    cluster.until_condition(Condition::ArchiveGap, "WAL is missing in repository main");
     let url = format!("http://{}/metrics", cluster.member("m1").rest());
     let page = Command::new("curl").args(["--silent", "--noproxy", "*", &url]).output().unwrap();
     let page = String::from_utf8_lossy(&page.stdout);

@@ -80,7 +80,7 @@ fn wal_is_batched_unless_commits_wait_and_credentials_are_replaced() {
         "{listed}"
     );
     cluster.ok(&["config", "set", "archive_flush_interval_ms=500"]);
-    cluster.until("the status warns", |c| c.ok(&["status"]).contains("Object Lock").then_some(()));
+    cluster.until_condition(sempre_model::Condition::ObjectLockExpired, "Object Lock");
     server.take_log();
     query(&direct, "insert into w values (-20)").unwrap();
     cluster.until_wal_archived();

@@ -2,8 +2,12 @@
 
 use crate::common::{
     cluster::{Cluster, Spec, data},
+    conditions::warning,
     http_get,
     preload::Preload,
+};
+use sempre_model::Condition::{
+    self, BackupAnomaly, BackupsGone, DrillFailed, RepositoryDamaged, RetentionHeld,
 };
 use serde_json::Value;
 use std::{
@@ -26,7 +30,7 @@ impl Source {
 
     fn start_as(kind: &'static str, member: Spec) -> Self {
         let cluster = Cluster::formed(vec![member], &[]);
-        cluster.until_field("/feature_level", sempre_model::FeatureLevel::SUPPORTED.0);
+        cluster.until_newest_level();
         let repository = cluster.shared_dir("repository");
         let file = cluster.shared_dir("source").join("content");
         let source = Self { cluster, kind, repository, file };
@@ -73,18 +77,25 @@ impl Source {
         listed.as_array().unwrap().iter().map(|b| b["id"].as_str().unwrap().to_owned()).collect()
     }
 
-    fn drill(&self) -> i32 {
-        let target = format!("--target {}", self.cluster.folder.path().display());
-        let target = if self.kind == "backups" { "" } else { &target };
-        self.run(&format!("drill restore SOURCE {target}")).0
+    #[track_caller]
+    fn fails(&self, line: &str, words: &str) {
+        let (exit, _, error) = self.run(line);
+        assert!(exit != 0 && error.contains(words), "{line}: exit {exit}, {error}");
     }
 
-    /// Waits until the status and the console both have a warning, or the status lacks it.
-    fn expect_warning(&self, text: &str, is_expected: bool) {
-        self.cluster.until(&format!("the warning `{text}`: {is_expected}"), |cluster| {
+    /// The command line of a drill.
+    fn drill(&self) -> String {
+        let target = format!("--target {}", self.cluster.folder.path().display());
+        let target = if self.kind == "backups" { "" } else { &target };
+        format!("drill restore SOURCE {target}")
+    }
+
+    /// Waits until the status and the console both have a warning with these words.
+    fn until_warning(&self, condition: Condition, words: &str) {
+        self.cluster.until(&format!("{} is shown with `{words}`", condition.id()), |cluster| {
             let page = http_get(&cluster.member("m1").rest(), "/ui/")?.to_lowercase();
-            let is_in_status = cluster.status()?["oddities"].to_string().contains(text);
-            (is_in_status == is_expected && (!is_expected || page.contains(text))).then_some(())
+            (warning(&cluster.status()?, condition, words).is_some() && page.contains(words))
+                .then_some(())
         });
     }
 
@@ -116,23 +127,24 @@ fn damage_warns_until_it_is_repaired(source: &Source) {
     let damaged = source.back_up();
     assert_eq!(source.ok("backup list").contains("never had a drill"), source.kind == "backups");
     source.damage();
-    assert_ne!(source.drill(), 0);
-    source.expect_warning("the last drill", true);
+    source.fails(&source.drill(), "SEMPRE-0072");
+    source.until_warning(DrillFailed, "the last drill");
     assert_eq!(source.run("backup verify").0, 1);
     assert!(source.ok("backup list").contains(&format!("found damage in {damaged}")));
     source.ok(&format!("backup accept {}", source.back_up()));
-    assert_eq!(source.drill(), 0, "the new backup does not refer to the damage");
-    source.expect_warning("the last drill", false);
-    source.expect_warning("repository main is damaged", true);
+    // The new backup does not refer to the damage.
+    source.ok(&source.drill());
+    source.cluster.until_condition_ends(DrillFailed);
+    source.until_warning(RepositoryDamaged, "repository main is damaged");
     source.ok(&format!("backup forget {damaged} --yes"));
     source.ok("backup verify");
-    source.expect_warning("repository main is damaged", false);
+    source.cluster.until_condition_ends(RepositoryDamaged);
 }
 
 fn retention_needs_consent_and_respects_a_hold(source: &Source) {
     let ids = Vec::from_iter((0..3).map(|_| source.back_up()));
     source.ok(&format!("backup hold {}", ids[0]));
-    assert_ne!(source.run(&format!("backup forget {} --yes", ids[0])).0, 0);
+    source.fails(&format!("backup forget {} --yes", ids[0]), "under a hold");
     source.ok(&format!("backup forget {} --yes", ids[1]));
     assert!(!source.ids().contains(&ids[1]));
     source.ok(&format!("backup unforget {}", ids[1]));
@@ -140,10 +152,10 @@ fn retention_needs_consent_and_respects_a_hold(source: &Source) {
     source.ok("config set backup_keep_last=1");
     let newest = source.back_up();
     assert_eq!(source.ids().len(), 5);
-    source.expect_warning("is held back", true);
+    source.until_warning(RetentionHeld, "is held back");
     source.ok("backup prune --yes");
     assert_eq!(source.ids(), [ids[0].clone(), newest]);
-    source.expect_warning("is held back", false);
+    source.cluster.until_condition_ends(RetentionHeld);
     source.ok(&format!("backup hold {} --release", ids[0]));
 }
 
@@ -151,7 +163,7 @@ fn emptied_source_suspends_retention(source: &Source) {
     let mut kept = source.ids();
     source.empty();
     kept.extend([source.back_up(), source.back_up()]);
-    source.expect_warning("has an anomaly", true);
+    source.until_warning(BackupAnomaly, "has an anomaly");
     assert!(source.ok(&format!("backup show {}", kept[2])).contains("shrank"));
     source.ok("backup prune --yes");
     assert_eq!(source.ids(), kept);
@@ -159,14 +171,14 @@ fn emptied_source_suspends_retention(source: &Source) {
     source.ok(&format!("backup hold {} --release", kept[1]));
     source.ok(&format!("backup unforget {}", kept[2]));
     source.back_up();
-    source.expect_warning("has an anomaly", true);
+    source.until_warning(BackupAnomaly, "has an anomaly");
     source.ok(&format!("backup accept {}", kept[2]));
-    source.expect_warning("has an anomaly", false);
+    source.cluster.until_condition_ends(BackupAnomaly);
 
     for id in &kept[..3] {
         source.ok(&format!("backup forget {id} --yes"));
     }
-    source.expect_warning("check who forgot or deleted them", true);
+    source.until_warning(BackupsGone, "check who forgot or deleted them");
 }
 
 fn drills_are_scheduled(source: &Source) {
@@ -202,14 +214,14 @@ fn backup_avoids_damage_that_only_a_drill_or_a_restore_has_found(kind: &'static 
         source.back_up();
         source.damage();
         if is_drill {
-            assert_ne!(source.drill(), 0);
+            source.fails(&source.drill(), "SEMPRE-0072");
         } else {
             let target = source.cluster.shared_dir("restored").join("copy");
-            assert_ne!(source.run(&format!("restore SOURCE --target {}", target.display())).0, 0);
-            source.expect_warning("repository main is damaged", true);
+            source.fails(&format!("restore SOURCE --target {}", target.display()), "SEMPRE-0072");
+            source.until_warning(RepositoryDamaged, "repository main is damaged");
         }
         source.back_up();
-        assert_eq!(source.drill(), 0);
+        source.ok(&source.drill());
     }
 }
 
@@ -236,14 +248,14 @@ fn verification_names_a_newest_backup_that_has_disappeared() {
         fs::remove_dir_all(source.repository.join(kind)).unwrap();
         let (exit, _, error) = source.run("backup verify");
         assert!(exit == 1 && error.contains(&id), "{error}");
-        source.expect_warning("no longer exists", true);
+        source.until_warning(RepositoryDamaged, "no longer exists");
 
         // Neither pruning nor a failed backup hides the loss.
         source.ok("backup prune --yes");
         let (directory, away) =
             (source.file.parent().unwrap(), source.cluster.folder.path().join("away"));
         fs::rename(directory, &away).unwrap();
-        assert_ne!(source.run("backup run SOURCE").0, 0);
+        source.fails("backup run SOURCE", "SEMPRE-0073");
         let (exit, _, error) = source.run("backup verify");
         assert!(exit == 1 && error.contains(&id) && error.contains("are missing"), "{error}");
         fs::rename(away, directory).unwrap();
@@ -290,9 +302,7 @@ fn latest_snapshot_is_restored_after_the_clock_went_back() {
     assert_eq!(restored["snapshot"]["id"], latest);
 }
 
-mod smoke {
-    #[test]
-    fn file_set_has_all_safeguards() {
-        super::run("files");
-    }
+#[test]
+fn file_set_has_all_safeguards() {
+    run("files");
 }

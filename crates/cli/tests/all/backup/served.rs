@@ -12,15 +12,14 @@ use serde_json::Value;
 use std::path::PathBuf;
 
 /// A cluster in which `w1` serves a repository directory.
-pub fn serving(specs: Vec<Spec>, rule: &str) -> (Cluster, PathBuf) {
+pub fn serving(specs: Vec<Spec>, rule: &str, policy: &[&str]) -> (Cluster, PathBuf) {
     let mut cluster = Cluster::configure(specs);
     let served = cluster.shared_dir("served");
     let lines = format!("[[repository]]\nfolder = \"{}\"\n{rule}", served.display());
     cluster.member_mut("w1").spec.more = lines;
     cluster.rewrite_config("w1");
-    let names: Vec<_> = cluster.members.iter().map(|m| m.spec.name.clone()).collect();
-    cluster.form(&[]);
-    for name in &names[1..] {
+    cluster.form(policy);
+    for name in &cluster.names()[1..] {
         cluster.join(name);
     }
     cluster.until_healthy();
@@ -40,7 +39,7 @@ pub fn archived(cluster: &Cluster, name: &str) {
 
 #[test]
 fn unavailable_repository_does_not_block_another() {
-    let (cluster, served) = serving(vec![data("m1"), data("m2"), witness("w1")], "");
+    let (cluster, served) = serving(vec![data("m1"), data("m2"), witness("w1")], "", &[]);
     let near = cluster.shared_dir("near");
     let by = ["--member", "m1", "--member", "m2"];
     let init = |words: &[&str]| cluster.ok(&[&["backup", "init"], words, &by[..]].concat());
@@ -103,78 +102,89 @@ pub fn init_s3(cluster: &Cluster, at: &sempre_backup::S3Config, secret: &str) ->
     words.chain(["--s3-ca", text(&ca)]).map(str::to_owned).collect()
 }
 
+#[test]
+fn a_witness_keeps_backups_that_a_stolen_credential_cannot_remove() {
+    let specs = vec![data("m1"), data("m2"), witness("w1")];
+    let (mut cluster, served) =
+        serving(specs, "window_days = 1\nquota_bytes = 10_000_000_000", &[]);
+    let init = ["backup", "init", "main", "--on", "w1", "--dir"];
+    let other = cluster.folder.path().join("other");
+    let (_, _, err) = cluster.at("m1", &[&init[..], &[text(&other)]].concat());
+    assert!(err.contains("SEMPRE-0071") && err.contains("w1 does not serve"), "{err}");
+    let (_, _, err) = cluster.at("m1", &["backup", "init", "main", "--on", "m9", "--dir", "/x"]);
+    assert!(err.contains("SEMPRE-0020"), "{err}");
+    cluster.ok(&[&init[..], &[text(&served)]].concat());
+    let key = cluster.ok(&["backup", "key"]);
+    let writer = Writer::start(&cluster.member("m1").read_write(), 0);
+    let first = cluster.json(&["backup", "run"]);
+    writer.goes_on();
+    archived(&cluster, "main");
+
+    // The serving member fails and returns.
+    cluster.kill_members(&["w1"]);
+    writer.goes_on();
+    cluster.run("w1");
+    cluster.until_healthy();
+    writer.goes_on();
+    archived(&cluster, "main");
+    let second = cluster.json(&["backup", "run"]);
+    assert!(second["stored_bytes"].as_u64() < first["stored_bytes"].as_u64());
+
+    // An attacker with all of the cluster's credentials forgets every backup.
+    for backup in [&first, &second] {
+        cluster.ok(&["backup", "forget", backup["id"].as_str().unwrap(), "--yes"]);
+    }
+    let pruned = cluster.json(&["backup", "prune", "--yes"]);
+    assert!(pruned["too_early"].as_u64() > Some(4) && pruned["bytes"] == 0, "{pruned}");
+    let listed = cluster.json(&["backup", "list"]);
+    assert!(listed["repositories"][0]["backups"].as_array().unwrap().is_empty(), "{listed}");
+    for backup in [&first, &second] {
+        cluster.ok(&["backup", "unforget", backup["id"].as_str().unwrap()]);
+    }
+    let verified = cluster.json(&["backup", "verify"]);
+    assert_eq!((&verified["backups"], &verified["damages"]), (&2.into(), &Value::Array(vec![])));
+    let spare = cluster.shared_dir("spare").join("data");
+    cluster.ok(&["--json", "drill", "restore", "--target", text(&spare)]);
+
+    // Restore through the serving member, and then, with all members lost, from its directory and
+    // the key.
+    let acknowledged = writer.stop();
+    archived(&cluster, "main");
+    let there = cluster.shared_dir("there").join("data");
+    cluster.ok_at("m2", &["restore", "--target", text(&there)]);
+    cluster.kill_members(&["m1", "m2", "w1"]);
+    let key_file = cluster.folder.path().join("key");
+    std::fs::write(&key_file, key).unwrap();
+    let all = cluster.shared_dir("all").join("data");
+    let from = ["--dir", text(&served), "--key-file", text(&key_file)];
+    cluster.ok_at("w1", &[&["restore", "--target", text(&all)], &from[..]].concat());
+    for data_dir in [there, all] {
+        let lines = format!("data_dir = \"{}\"", data_dir.display());
+        let again = Cluster::formed(vec![data("m1").postgres(&lines)], &[]);
+        again.has_rows(&acknowledged);
+    }
+}
+
 mod smoke {
     use super::*;
 
     #[test]
-    fn a_witness_keeps_backups_that_a_stolen_credential_cannot_remove() {
-        let specs = vec![data("m1"), data("m2"), witness("w1")];
-        let (mut cluster, served) = serving(specs, "window_days = 1\nquota_bytes = 10_000_000_000");
-        let init = ["backup", "init", "main", "--on", "w1", "--dir"];
-        let other = cluster.folder.path().join("other");
-        let (_, _, err) = cluster.at("m1", &[&init[..], &[text(&other)]].concat());
-        assert!(err.contains("SEMPRE-0071") && err.contains("w1 does not serve"), "{err}");
-        let (_, _, err) =
-            cluster.at("m1", &["backup", "init", "main", "--on", "m9", "--dir", "/x"]);
-        assert!(err.contains("SEMPRE-0020"), "{err}");
-        cluster.ok(&[&init[..], &[text(&served)]].concat());
-        let key = cluster.ok(&["backup", "key"]);
-        let writer = Writer::start(&cluster.member("m1").read_write(), 0);
-        let first = cluster.json(&["backup", "run"]);
-        writer.goes_on();
-        archived(&cluster, "main");
-
-        // The serving member fails and returns.
-        cluster.kill_members(&["w1"]);
-        writer.goes_on();
-        cluster.run("w1");
-        cluster.until_healthy();
-        writer.goes_on();
-        archived(&cluster, "main");
-        let second = cluster.json(&["backup", "run"]);
-        assert!(second["stored_bytes"].as_u64() < first["stored_bytes"].as_u64());
-
-        // An attacker with all of the cluster's credentials forgets every backup.
-        for backup in [&first, &second] {
-            cluster.ok(&["backup", "forget", backup["id"].as_str().unwrap(), "--yes"]);
-        }
+    fn witness_serves_a_repository_and_refuses_to_remove_a_recent_backup() {
+        let (cluster, served) =
+            serving(vec![data("m1"), witness("w1")], "window_days = 1", &["durability=async"]);
+        cluster.ok(&["backup", "init", "main", "--on", "w1", "--dir", text(&served)]);
+        let backup = cluster.json(&["backup", "run"]);
+        cluster.ok(&["backup", "forget", backup["id"].as_str().unwrap(), "--yes"]);
         let pruned = cluster.json(&["backup", "prune", "--yes"]);
-        assert!(pruned["too_early"].as_u64() > Some(4) && pruned["bytes"] == 0, "{pruned}");
-        let listed = cluster.json(&["backup", "list"]);
-        assert!(listed["repositories"][0]["backups"].as_array().unwrap().is_empty(), "{listed}");
-        for backup in [&first, &second] {
-            cluster.ok(&["backup", "unforget", backup["id"].as_str().unwrap()]);
-        }
-        let verified = cluster.json(&["backup", "verify"]);
-        assert_eq!(
-            (&verified["backups"], &verified["damages"]),
-            (&2.into(), &Value::Array(vec![]))
-        );
-        let spare = cluster.shared_dir("spare").join("data");
-        cluster.ok(&["--json", "drill", "restore", "--target", text(&spare)]);
-
-        // Restore through the serving member, and then, with all members lost, from its directory and
-        // the key.
-        let acknowledged = writer.stop();
+        assert!(pruned["too_early"].as_u64() > Some(0) && pruned["bytes"] == 0, "{pruned}");
+        cluster.ok(&["backup", "unforget", backup["id"].as_str().unwrap()]);
         archived(&cluster, "main");
-        let there = cluster.shared_dir("there").join("data");
-        cluster.ok_at("m2", &["restore", "--target", text(&there)]);
-        cluster.kill_members(&["m1", "m2", "w1"]);
-        let key_file = cluster.folder.path().join("key");
-        std::fs::write(&key_file, key).unwrap();
-        let all = cluster.shared_dir("all").join("data");
-        let from = ["--dir", text(&served), "--key-file", text(&key_file)];
-        cluster.ok_at("w1", &[&["restore", "--target", text(&all)], &from[..]].concat());
-        for data_dir in [there, all] {
-            let lines = format!("data_dir = \"{}\"", data_dir.display());
-            let again = Cluster::formed(vec![data("m1").postgres(&lines)], &[]);
-            again.has_rows(&acknowledged);
-        }
+        assert_eq!(cluster.json(&["backup", "verify"])["backups"], 1);
     }
 
     #[test]
     fn cluster_backs_up_to_and_restores_from_s3() {
-        let mut cluster = Cluster::start(vec![data("m1"), data("m2")], &[]);
+        let mut cluster = Cluster::formed(vec![data("m1")], &[]);
         let runtime = tokio::runtime::Runtime::new().unwrap();
         let stored = cluster.folder.path().join("s3");
         let server = runtime.block_on(s3::Server::start_tls(&stored)).unwrap();
@@ -207,7 +217,7 @@ mod smoke {
         );
         // Restore from the printed location and key, without any member.
         let target = cluster.shared_dir("back").join("data");
-        cluster.kill_members(&["m1", "m2"]);
+        cluster.kill_members(&["m1"]);
         let words = ["restore", "--target", text(&target), "--repository-file", text(&place)];
         cluster.ok_at("m1", &words);
         let lines = format!("data_dir = \"{}\"", target.display());

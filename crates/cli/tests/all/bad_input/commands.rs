@@ -129,11 +129,8 @@ fn two_of_three_gone([first, mut second, mut third]: [Member; 3]) {
     second.stop();
     third.stop();
     // A command sent before the loss is detected has an unknown outcome and may be applied later.
-    until("no majority", || {
-        let said = first.sempre(&["pause"]);
-        (said.code == 4).then(|| said.refused(4, "SEMPRE-0011", &["sempre recover"]).code)
-    });
     first.until_warning(&["has no Raft quorum", "m2, m3"]);
+    first.sempre(&["pause"]).refused(4, "SEMPRE-0011", &["sempre recover"]);
     // `recover` is refused while the daemon is running.
     first.sempre(&["recover", "--yes"]).refused(3, "SEMPRE-0013", &["the daemon of m1 is running"]);
     // The primary's lease expires before the others return.

@@ -176,14 +176,9 @@ impl Member {
         command.args(["run", "--stop-with-input"]).stdin(Stdio::piped());
         let mut child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
         let input = child.stdin.take();
-        let ended = (0..600).any(|_| {
-            std::thread::sleep(Duration::from_millis(50));
-            child.try_wait().unwrap().is_some()
-        });
+        until("the agent exits by itself", || child.try_wait().unwrap());
         drop(input);
-        let said: CommandOutput = told(child.wait_with_output().unwrap()).into();
-        assert!(ended, "it ran until it was stopped: {}", said.err);
-        said
+        told(child.wait_with_output().unwrap()).into()
     }
 
     pub fn agent_lives(&self) -> bool {
@@ -199,12 +194,11 @@ impl Member {
     /// Waits until the agent's log contains this text.
     #[track_caller]
     pub fn until_logged(&self, words: &str) {
-        until(&format!("the log holds `{words}`"), || self.log().contains(words).then_some(()));
+        self.fixture.until_logged(&self.name, words);
     }
 
     pub fn status(&self) -> Option<Value> {
-        let said = self.sempre(&["status", "--json"]);
-        (said.code == 0).then(|| serde_json::from_str(&said.out).unwrap())
+        self.fixture.status_at(&self.name)
     }
 
     /// Waits until the status satisfies a condition.
@@ -217,15 +211,11 @@ impl Member {
 
     /// Waits for a status warning that contains all these fragments.
     #[track_caller]
-    pub fn until_warning(&self, words: &[&str]) -> String {
-        let mut seen = String::new();
-        let found = (0..400).any(|_| {
-            std::thread::sleep(Duration::from_millis(100));
-            seen = self.status().map(|status| status["oddities"].to_string()).unwrap_or_default();
-            words.iter().all(|word| seen.contains(word))
+    pub fn until_warning(&self, words: &[&str]) {
+        until(&format!("the warnings have {words:?}"), || {
+            let warnings = self.status()?["oddities"].to_string();
+            words.iter().all(|word| warnings.contains(word)).then_some(())
         });
-        assert!(found, "no {words:?} in {seen}\n{}", self.log());
-        seen
     }
 
     /// Lets the test connect as `postgres` without a password.

@@ -76,7 +76,7 @@ fn join_whose_answer_was_lost_is_repeated_only_by_the_same_machine() {
     // An attempt that reaches no member leaves its key. Nothing listens on the port of m2 yet.
     let mut unreachable: sempre_net::JoinToken = good.parse().unwrap();
     unreachable.addresses = vec![second.addresses()[3].1.to_string()];
-    assert_ne!(second.sempre(&["join", &unreachable.to_string()]).code, 0);
+    second.sempre(&["join", &unreachable.to_string()]).refused(4, "SEMPRE-0060", &[]);
     let kept = second.dir.join("tls/kept");
     fs::hard_link(&key, &kept).unwrap();
     second.sempre(&["join", &good]).ok();

@@ -13,7 +13,13 @@ fn running_standby_is_adopted_without_a_clone() {
     let mut cluster = Cluster::configure(vec![data("m1"), data("m2")]);
     let home = home(&cluster);
     let [old, standby] = ["data", "standby"].map(|name| home.join(name));
-    done(postgres("initdb").arg("-D").arg(&old).args(["-U", "postgres", "-A", "trust"]));
+    done(postgres("initdb").arg("-D").arg(&old).args([
+        "-U",
+        "postgres",
+        "-A",
+        "trust",
+        "--no-sync",
+    ]));
     start(&old, cluster.members[0].port);
     let from = format!("postgresql://postgres@127.0.0.1:{}/postgres", cluster.members[0].port);
     query(&from, "create table kept as select 42 as i").unwrap();
@@ -45,7 +51,13 @@ mod smoke {
         let mut cluster = Cluster::configure(vec![data("m1"), data("m2")]);
         let old = home(&cluster).join("data");
         let port = cluster.members[0].port;
-        done(postgres("initdb").arg("-D").arg(&old).args(["-U", "postgres", "-A", "trust"]));
+        done(postgres("initdb").arg("-D").arg(&old).args([
+            "-U",
+            "postgres",
+            "-A",
+            "trust",
+            "--no-sync",
+        ]));
         let conf = old.join("postgresql.conf");
         let text = std::fs::read_to_string(&conf).unwrap();
         std::fs::write(&conf, format!("{text}\nwork_mem = '7MB'\nshared_buffers = '24MB'\n"))

@@ -1,10 +1,11 @@
 //! Permanent loss of quorum, and corruption of a member's cluster state.
 
 use crate::common::{
-    cluster::{Cluster, data, query},
+    cluster::{Cluster, Spec, data, query, witness},
     until,
     writer::Writer,
 };
+use sempre_model::Condition;
 use std::{
     fs,
     path::Path,
@@ -12,6 +13,7 @@ use std::{
         Arc,
         atomic::{AtomicBool, AtomicUsize, Ordering},
     },
+    time::Duration,
 };
 
 /// Reads continuously from one database.
@@ -32,6 +34,7 @@ impl Reader {
                     Ok(_) => _ = count.fetch_add(1, Ordering::Relaxed),
                     Err(error) => errors.push(error),
                 }
+                std::thread::sleep(Duration::from_millis(100));
             }
             errors
         });
@@ -107,71 +110,80 @@ fn corrupt_cluster_state_is_reported_and_repaired() {
     cluster.has_rows(&writer.stop());
 }
 
+/// Loses two of three members, and re-forms the cluster from `m3`. Also returns the acknowledged rows.
+fn recovered(second: Spec) -> (Cluster, Vec<i64>) {
+    let mut cluster = Cluster::start(vec![data("m1"), second, data("m3")], &[]);
+    let writer = Writer::start(&cluster.member("m3").read_write(), 0);
+    writer.goes_on();
+    let acknowledged = writer.stop();
+    until("m3 has all rows", || {
+        let count = cluster.try_sql("m3", "select count(*) from w").ok()?;
+        (count.parse::<usize>().unwrap() >= acknowledged.len()).then_some(())
+    });
+
+    // Two of three members are permanently lost. Reads continue, also through routing; writes stop.
+    let reader = Reader::start(cluster.member("m3").direct());
+    cluster.kill_members(&["m1", "m2"]);
+    for name in ["m1", "m2"] {
+        fs::remove_dir_all(&cluster.member(name).dir).unwrap();
+    }
+    cluster.until_silent("m1");
+    cluster.until_silent("m2");
+    cluster.until_condition(Condition::NoQuorum, "`sempre recover`");
+    cluster.until_field("/writable", false);
+    let read_only = cluster.member("m3").read_only();
+    assert_eq!(query(&read_only, "select pg_is_in_recovery()").unwrap(), "t");
+    cluster.exits("m3", &["config", "set", "strict=true"], 4, "SEMPRE-0011");
+
+    // `recover` requires a stopped daemon and a confirmation.
+    cluster.refused(&["recover", "--yes"], "the daemon of m3 is running");
+    cluster.kill_agent("m3");
+    cluster.exits("m3", &["recover"], 2, "--yes");
+    reader.goes_on();
+    let (exit, out, err) = cluster.at("m3", &["recover", "--yes"]);
+    assert_eq!(exit, 0, "{err}");
+    assert!(err.contains("m1 was the last known primary"), "{err}");
+    assert!(
+        err.contains("Members to be removed: m1, m2") && err.contains("remove their directories"),
+        "{err}"
+    );
+    assert!(out.contains("re-formed from m3, at generation 2"), "{out}");
+    cluster.run("m3");
+    cluster.primary_is("m3");
+    reader.goes_on();
+    // Reads may fail during the promotion, because the new primary accepts clients only when it
+    // completes.
+    let errors = reader.stop();
+    let closed = |error: &String| error.contains("pg_hba.conf rejects connection");
+    assert!(errors.iter().all(closed), "reading went on all the while: {errors:?}");
+    cluster.has_rows(&acknowledged);
+
+    (cluster, acknowledged)
+}
+
+#[test]
+fn lost_members_join_a_recovered_cluster_again() {
+    let (mut cluster, acknowledged) = recovered(data("m2"));
+    let writer = Writer::start(&cluster.member("m3").read_write(), 1_000_000);
+    for name in ["m1", "m2"] {
+        cluster.join(name);
+    }
+    cluster.until_healthy();
+    let change = cluster.last_change();
+    assert_eq!((&change["cause"], &change["primary"]), (&"recover".into(), &"m3".into()));
+    cluster.switchover(&["--to", "m1"]);
+    writer.goes_on();
+    cluster.until_healthy();
+    cluster.has_rows(&writer.stop());
+    cluster.has_rows(&acknowledged);
+}
+
 mod smoke {
     use super::*;
 
     #[test]
     fn recover_re_forms_cluster_from_last_member() {
-        let mut cluster = Cluster::start(vec![data("m1"), data("m2"), data("m3")], &[]);
-        let writer = Writer::start(&cluster.member("m3").read_write(), 0);
-        writer.goes_on();
-        let acknowledged = writer.stop();
-        until("m3 has all rows", || {
-            let count = cluster.try_sql("m3", "select count(*) from w").ok()?;
-            (count.parse::<usize>().unwrap() >= acknowledged.len()).then_some(())
-        });
-
-        // Two of three members are permanently lost. Reads continue, also through routing; writes stop.
-        let reader = Reader::start(cluster.member("m3").direct());
-        cluster.kill_members(&["m1", "m2"]);
-        for name in ["m1", "m2"] {
-            fs::remove_dir_all(&cluster.member(name).dir).unwrap();
-        }
-        let status = cluster.until("the majority is missed", |cluster| {
-            let status = cluster.status_at("m3")?;
-            (status["raft"]["quorum"] == false && status["writable"] == false).then_some(status)
-        });
-        assert!(status["oddities"].to_string().contains("`sempre recover`"), "{status}");
-        let read_only = cluster.member("m3").read_only();
-        assert_eq!(query(&read_only, "select pg_is_in_recovery()").unwrap(), "t");
-        cluster.exits("m3", &["config", "set", "strict=true"], 4, "SEMPRE-0011");
-
-        // `recover` requires a stopped daemon and a confirmation.
-        cluster.refused(&["recover", "--yes"], "the daemon of m3 is running");
-        cluster.kill_agent("m3");
-        cluster.exits("m3", &["recover"], 2, "--yes");
-        reader.goes_on();
-        let (exit, out, err) = cluster.at("m3", &["recover", "--yes"]);
-        assert_eq!(exit, 0, "{err}");
-        assert!(err.contains("m1 was the last known primary"), "{err}");
-        assert!(
-            err.contains("Members to be removed: m1, m2")
-                && err.contains("remove their directories"),
-            "{err}"
-        );
-        assert!(out.contains("re-formed from m3, at generation 2"), "{out}");
-        cluster.run("m3");
-        cluster.primary_is("m3");
-        reader.goes_on();
-        // Reads may fail during the promotion, because the new primary accepts clients only when it
-        // completes.
-        let errors = reader.stop();
-        let closed = |error: &String| error.contains("pg_hba.conf rejects connection");
-        assert!(errors.iter().all(closed), "reading went on all the while: {errors:?}");
-        cluster.has_rows(&acknowledged);
-
-        // Writes resume, and the other members join again.
-        let writer = Writer::start(&cluster.member("m3").read_write(), 1_000_000);
-        for name in ["m1", "m2"] {
-            cluster.join(name);
-        }
-        cluster.until_healthy();
-        let change = cluster.last_change();
-        assert_eq!((&change["cause"], &change["primary"]), (&"recover".into(), &"m3".into()));
-        cluster.switchover(&["--to", "m1"]);
-        writer.goes_on();
-        cluster.until_healthy();
-        cluster.has_rows(&writer.stop());
-        cluster.has_rows(&acknowledged);
+        let (cluster, _) = recovered(witness("m2"));
+        cluster.has_rows(&Writer::start(&cluster.member("m3").read_write(), 1_000_000).stop());
     }
 }

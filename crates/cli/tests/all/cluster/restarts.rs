@@ -5,7 +5,6 @@ use crate::{
     common::cluster::{Cluster, data},
 };
 use serde_json::Value;
-use std::time::Duration;
 
 /// The start time that a member's database reports.
 fn started(cluster: &Cluster, name: &str) -> Option<String> {
@@ -22,7 +21,7 @@ fn scheduled_restart_runs_unless_cancelled() {
     let mut cluster = Cluster::start(vec![data("m1"), data("m2"), data("m3")], &[]);
 
     // Each refusal has its own error code.
-    let tomorrow = after(Duration::from_secs(86_400));
+    let (tomorrow, tomorrow_ms) = after(86_400);
     cluster.refused(&["restart", "m9", "--at", &tomorrow], "SEMPRE-0020");
     cluster.refused(&["restart", "m2", "--cancel"], "SEMPRE-0025");
     for (time, why) in [("soon", "2026-01-31T03:00:00Z"), ("2020-01-31T03:00:00Z", "in the past")] {
@@ -43,10 +42,9 @@ fn scheduled_restart_runs_unless_cancelled() {
 
     // Schedule two restarts for the same time, and cancel one.
     let before = ["m1", "m2", "m3"].map(|name| started(&cluster, name).unwrap());
-    let soon = after(Duration::from_secs(3));
-    cluster.ok(&["restart", "m2", "--at", &soon]);
+    let (soon, at) = after(15);
     cluster.ok(&["restart", "m3", "--at", &soon]);
-    let at = due(&cluster, 1).unwrap();
+    cluster.ok(&["restart", "m2", "--at", &soon]);
     cluster.ok(&["restart", "m3", "--cancel"]);
     cluster.until("m2 is restarted", |cluster| {
         let now = started(cluster, "m2")?;
@@ -65,7 +63,9 @@ fn scheduled_restart_runs_unless_cancelled() {
     // Kill the agent that accepted the request, the leader, and the target's agent before the
     // restart is due.
     let before = started(&cluster, "m1").unwrap();
-    cluster.ok(&["restart", "m1", "--at", &after(Duration::from_secs(15))]);
+    let (soon, at) = after(15);
+    cluster.ok(&["restart", "m1", "--at", &soon]);
+    cluster.ok(&["restart", "m2", "--at", &tomorrow]);
     for name in ["m1", "m2", "m3"] {
         cluster.kill_agent(name);
         cluster.run(name);
@@ -73,12 +73,15 @@ fn scheduled_restart_runs_unless_cancelled() {
             cluster.status_at(name).filter(|status| status["writable"] == true)
         });
     }
-    cluster.until("it is still scheduled", |cluster| due(cluster, 0).filter(|new| *new > at));
-    assert_eq!(started(&cluster, "m1").as_ref(), Some(&before), "it is not due yet");
+    assert_eq!(cluster.until("it is still scheduled", |cluster| due(cluster, 1)), tomorrow_ms);
+    cluster.ok(&["restart", "m2", "--cancel"]);
     cluster.until("m1 is restarted", |cluster| {
         let now = started(cluster, "m1")?;
         (now != before).then_some(())
     });
+    let is_on_time =
+        format!("select extract(epoch from pg_postmaster_start_time()) * 1000 >= {at}");
+    cluster.until_sql("m1", &is_on_time, "t");
     assert_eq!(
         cluster.until_healthy()["generation"],
         1,

@@ -6,6 +6,7 @@ use crate::common::{
     writer::Writer,
 };
 use crate::{backup::served, common, routing::certificates::certificate};
+use sempre_model::Condition;
 use sempre_net::{Identity, Peers};
 use std::{
     fs,
@@ -71,25 +72,22 @@ fn rotation_waits_for_a_lost_primary_and_older_backups_stay_restorable() {
     let writer = Writer::start(&cluster.member("m2").read_write(), 0);
     cluster.ok(&["rotate", "--prepare"]);
     cluster.kill_agent("m3");
-    cluster.until_warning("m3 is silent");
+    cluster.until_silent("m3");
     cluster.refused(&["rotate", "--yes", "--timeout", "1s"], "m3 is unreachable");
     cluster.run("m3");
 
     // A standby that does not replay keeps the rotation in its second phase.
     cluster.sql("m3", "select pg_wal_replay_pause()");
-    cluster.until("the rotation waits for m3", |cluster| {
-        let (code, _, err) = cluster.at("m2", &["rotate", "--yes", "--timeout", "1s"]);
-        (code == 5 && err.contains("m3: its database has not replayed")).then_some(())
-    });
+    cluster.until_condition_ends(Condition::MemberSilent);
+    cluster.exits("m1", &["rotate", "--yes", "--timeout", "1s"], 5, "the rotation is not finished");
+    cluster.until_condition(Condition::RotationUnfinished, "m3: its database has not replayed");
     cluster.refused(&["rotate", "--cancel"], "can only finish");
     cluster.kill_members(&["m1"]);
     cluster.try_sql("m3", "select pg_wal_replay_resume()").ok();
     cluster.until_successor("m1");
     writer.goes_on();
-    cluster.until("the rotation waits for m1", |cluster| {
-        let (code, _, err) = cluster.at("m2", &["rotate", "--yes", "--timeout", "1s"]);
-        (code == 5 && err.contains("m1: it is unreachable")).then_some(())
-    });
+    cluster.until_condition(Condition::RotationUnfinished, "m1: it is unreachable");
+    cluster.exits("m2", &["rotate", "--yes", "--timeout", "1s"], 5, "the rotation is not finished");
     cluster.run("m1");
     cluster.until_healthy();
     assert!(["m1", "m2", "m3"].iter().all(|member| !accepts(&cluster, member, &old)));
@@ -105,11 +103,8 @@ fn rotation_survives_kills_a_join_and_a_removal() {
     cluster.ok(&["rotate", "--prepare"]);
     cluster.place(data("m3"));
     cluster.join("m3");
-    cluster.until("the new member takes part", |cluster| {
-        (cluster.at("m3", &["rotate", "--yes", "--timeout", "1s"]).0 != 3
-            && !cluster.status()?["oddities"].to_string().contains("--cancel"))
-        .then_some(())
-    });
+    cluster.until_field("/raft/voters", 3);
+    cluster.ok(&["rotate", "--yes"]);
     cluster.until_healthy();
     let (all, writer) = (["m1", "m2", "m3"], Writer::start(&cluster.member("m2").read_write(), 0));
     for phase in ["phase 1", "phase 2", "phase 3"] {
@@ -136,9 +131,9 @@ fn rotation_survives_kills_a_join_and_a_removal() {
     let primary = cluster.last_change()["primary"].clone();
     let lost = all.into_iter().rfind(|member| primary != *member).unwrap();
     cluster.kill_members(&[lost]);
-    cluster.until("the member is removed", |cluster| {
-        (cluster.at("m1", &["remove", lost, "--yes"]).0 == 0).then_some(())
-    });
+    cluster.until_silent(lost);
+    cluster.until_quorum();
+    cluster.ok(&["remove", lost, "--yes"]);
     assert!(cluster.ok(&["rotate", "--yes"]).contains("replaced token"));
 }
 
@@ -149,7 +144,7 @@ fn routers_delegation_and_repositories_follow_a_rotation() {
     let clients = folder.path().join("clients.pem");
     fs::write(&clients, apps.cert_pem()).unwrap();
     let m1 = data("m1").route(&format!("client_ca_file = {clients:?}"));
-    let (cluster, served) = served::serving(vec![m1, data("m2"), witness("w1")], "");
+    let (cluster, served) = served::serving(vec![m1, data("m2"), witness("w1")], "", &[]);
     let m1 = cluster.member("m1");
     cluster.ok(&["backup", "init", "main", "--on", "w1", "--dir", served.to_str().unwrap()]);
     query(&m1.direct(), "create role app login").unwrap();
@@ -185,79 +180,86 @@ fn routers_delegation_and_repositories_follow_a_rotation() {
     assert_eq!(query(&standalone, "select id from w").unwrap(), "1");
 }
 
-mod smoke {
-    use super::*;
+/// Rotates all secrets under clients. Also returns an earlier join token, and the acknowledged rows.
+fn rotated() -> (Cluster, String, Vec<i64>) {
+    let mut cluster = Cluster::start(vec![data("m1"), data("m2"), witness("w1")], &[]);
+    let old = secrets(&mut cluster, "w1");
+    let (old_ca, old_pem) =
+        (copy(&cluster, "tls/ca.pem", "ca0"), copy(&cluster, "tls/member.pem", "pem0"));
+    log_in(&cluster, "sempre", &old.admin, &old_pem).unwrap();
+    let join_token = cluster.ok(&["token"]);
+    assert_eq!(cluster.at("m1", &["rotate"]).0, 2);
+    assert_eq!(cluster.at("m1", &["rotate", "tokn", "--yes"]).0, 2);
+    cluster.refused(&["rotate", "--cancel"], "no rotation is in progress");
 
+    cluster.ok(&["rotate", "token", "--prepare"]);
+    let discarded = read(&cluster, "m1", "rest.token.next");
+    cluster.refused(&["rotate", "ca", "--yes"], "is not finished");
+    cluster.ok(&["rotate", "--cancel"]);
+    assert!(accepts(&cluster, "m2", &old.rest) && !accepts(&cluster, "m2", &discarded));
+
+    cluster.ok(&["rotate", "--prepare"]);
+    let (both, token) =
+        (copy(&cluster, "tls/ca.pem", "ca1"), read(&cluster, "m1", "rest.token.next"));
+    assert!(accepts(&cluster, "m2", &old.rest) && accepts(&cluster, "m2", &token));
+    let old_peer_is_answered = peer_check(&cluster, &old_pem, &both);
+    assert!(old_peer_is_answered());
+    let routed = cluster.member("w1").read_write();
+    let pinned = |ca: &Path| format!("{routed}&sslmode=verify-full&sslrootcert={}", ca.display());
+    query(&pinned(&old_ca), "select 1").unwrap();
+    let (writer, stop) = (Writer::start(&routed, 0), AtomicBool::new(false));
+    let (code, _, err) = std::thread::scope(|scope| {
+        // Each statement opens a new connection.
+        scope.spawn(|| {
+            while !stop.load(Ordering::Relaxed) {
+                query(&pinned(&both), "insert into w select least(min(id), 0) - 1 from w").unwrap();
+                std::thread::sleep(Duration::from_millis(50));
+            }
+        });
+        let result = cluster.at("m1", &["rotate", "--yes"]);
+        stop.store(true, Ordering::Relaxed);
+        result
+    });
+    assert_eq!(code, 0, "{err}");
+    writer.goes_on();
+    let rows = writer.stop();
+    assert_eq!(rows, (1..=rows.len() as i64).collect::<Vec<_>>(), "a write failed");
+
+    assert!(!old_peer_is_answered());
+    for member in ["m1", "m2", "w1"] {
+        assert!(!accepts(&cluster, member, &old.rest) && accepts(&cluster, member, &token));
+    }
+    assert!(query(&pinned(&old_ca), "select 1").unwrap_err().contains("certificate verify failed"));
+    let (new, pem) = (secrets(&mut cluster, "w1"), copy(&cluster, "tls/member.pem", "pem1"));
+    for (user, old, new) in [
+        ("sempre", &old.admin, &new.admin),
+        ("sempre_replication", &old.replication, &new.replication),
+    ] {
+        log_in(&cluster, user, new, &pem).unwrap();
+        let error = log_in(&cluster, user, old, &pem).unwrap_err();
+        assert!(error.contains("password authentication failed"), "{error}");
+        let error = log_in(&cluster, user, new, &old_pem).unwrap_err();
+        assert!(error.contains("SSL"), "{error}");
+    }
+    (cluster, join_token, rows)
+}
+
+#[test]
+fn member_joins_and_failover_works_after_a_rotation() {
+    let (mut cluster, join_token, rows) = rotated();
+
+    cluster.place(data("m3"));
+    cluster.fails("m3", &["join", join_token.trim()], "SEMPRE-0044");
+    cluster.join("m3");
+    cluster.until_healthy();
+    cluster.kill_members(&["m1"]);
+    Writer::start(&cluster.member("w1").read_write(), 1_000_000).stop();
+    cluster.has_rows(&rows);
+}
+
+mod smoke {
     #[test]
     fn rotation_causes_no_client_error_and_old_secrets_are_refused() {
-        let mut cluster = Cluster::start(vec![data("m1"), data("m2"), witness("w1")], &[]);
-        let old = secrets(&mut cluster, "w1");
-        let (old_ca, old_pem) =
-            (copy(&cluster, "tls/ca.pem", "ca0"), copy(&cluster, "tls/member.pem", "pem0"));
-        log_in(&cluster, "sempre", &old.admin, &old_pem).unwrap();
-        let join_token = cluster.ok(&["token"]);
-        assert_eq!(cluster.at("m1", &["rotate"]).0, 2);
-        assert_eq!(cluster.at("m1", &["rotate", "tokn", "--yes"]).0, 2);
-        cluster.refused(&["rotate", "--cancel"], "no rotation is in progress");
-
-        cluster.ok(&["rotate", "token", "--prepare"]);
-        let discarded = read(&cluster, "m1", "rest.token.next");
-        cluster.refused(&["rotate", "ca", "--yes"], "is not finished");
-        cluster.ok(&["rotate", "--cancel"]);
-        assert!(accepts(&cluster, "m2", &old.rest) && !accepts(&cluster, "m2", &discarded));
-
-        cluster.ok(&["rotate", "--prepare"]);
-        let (both, token) =
-            (copy(&cluster, "tls/ca.pem", "ca1"), read(&cluster, "m1", "rest.token.next"));
-        assert!(accepts(&cluster, "m2", &old.rest) && accepts(&cluster, "m2", &token));
-        let old_peer_is_answered = peer_check(&cluster, &old_pem, &both);
-        assert!(old_peer_is_answered());
-        let routed = cluster.member("w1").read_write();
-        let pinned =
-            |ca: &Path| format!("{routed}&sslmode=verify-full&sslrootcert={}", ca.display());
-        query(&pinned(&old_ca), "select 1").unwrap();
-        let (writer, stop) = (Writer::start(&routed, 0), AtomicBool::new(false));
-        let (code, _, err) = std::thread::scope(|scope| {
-            // Each statement opens a new connection.
-            scope.spawn(|| {
-                while !stop.load(Ordering::Relaxed) {
-                    query(&pinned(&both), "insert into w select least(min(id), 0) - 1 from w")
-                        .unwrap();
-                }
-            });
-            let result = cluster.at("m1", &["rotate", "--yes"]);
-            stop.store(true, Ordering::Relaxed);
-            result
-        });
-        assert_eq!(code, 0, "{err}");
-        writer.goes_on();
-        let rows = writer.stop();
-        assert_eq!(rows, (1..=rows.len() as i64).collect::<Vec<_>>(), "a write failed");
-
-        assert!(!old_peer_is_answered());
-        for member in ["m1", "m2", "w1"] {
-            assert!(!accepts(&cluster, member, &old.rest) && accepts(&cluster, member, &token));
-        }
-        assert!(
-            query(&pinned(&old_ca), "select 1").unwrap_err().contains("certificate verify failed")
-        );
-        let (new, pem) = (secrets(&mut cluster, "w1"), copy(&cluster, "tls/member.pem", "pem1"));
-        for (user, old, new) in [
-            ("sempre", &old.admin, &new.admin),
-            ("sempre_replication", &old.replication, &new.replication),
-        ] {
-            log_in(&cluster, user, new, &pem).unwrap();
-            let error = log_in(&cluster, user, old, &pem).unwrap_err();
-            assert!(error.contains("password authentication failed"), "{error}");
-            log_in(&cluster, user, new, &old_pem).unwrap_err();
-        }
-
-        cluster.place(data("m3"));
-        assert_ne!(cluster.at("m3", &["join", join_token.trim()]).0, 0);
-        cluster.join("m3");
-        cluster.until_healthy();
-        cluster.kill_members(&["m1"]);
-        Writer::start(&routed, 1_000_000).stop();
-        cluster.has_rows(&rows);
+        super::rotated();
     }
 }

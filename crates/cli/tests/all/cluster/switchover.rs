@@ -5,18 +5,13 @@ use crate::common::{
     until,
     writer::Writer,
 };
+use jiff::Timestamp;
 use nix::sys::signal::Signal;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-/// A future time, in the format of `--at`.
-pub fn after(pause: Duration) -> String {
-    let at = SystemTime::now() + pause;
-    let seconds = at.duration_since(UNIX_EPOCH).unwrap().as_secs();
-    let date = std::process::Command::new("date")
-        .args(["-u", "-d", &format!("@{seconds}"), "+%Y-%m-%dT%H:%M:%SZ"])
-        .output()
-        .unwrap();
-    String::from_utf8(date.stdout).unwrap().trim().to_owned()
+/// A future time, in the format of `--at` and in Unix ms.
+pub fn after(seconds: i64) -> (String, u64) {
+    let at = Timestamp::from_second(Timestamp::now().as_second() + seconds).unwrap();
+    (at.to_string(), at.as_millisecond().cast_unsigned())
 }
 
 #[test]
@@ -31,7 +26,7 @@ fn switchover_is_validated_scheduled_and_executed() {
     cluster.refused(&switchover("m3"), "SEMPRE-0021");
     cluster.refused(&switchover("m1"), "SEMPRE-0022");
     cluster.refused(&["switchover", "--cancel", "--yes"], "SEMPRE-0025");
-    let tomorrow = after(Duration::from_secs(86_400));
+    let (tomorrow, _) = after(86_400);
     let later = |to: &'static str| ["switchover", "--to", to, "--at", &tomorrow, "--yes"];
     cluster.refused(&later("m9"), "SEMPRE-0020");
     cluster.refused(&later("m3"), "SEMPRE-0021");
@@ -74,9 +69,9 @@ fn switchover_is_validated_scheduled_and_executed() {
     assert!(cluster.until_healthy()["switchover"].is_null());
 
     // A scheduled switchover runs at its time, and not earlier.
-    let soon = after(Duration::from_secs(3));
+    let (soon, due) = after(3);
     cluster.ok(&["switchover", "--to", "m2", "--at", &soon, "--yes"]);
-    let due = cluster.status().unwrap()["switchover"]["at_unix_ms"].as_u64().unwrap();
+
     cluster.primary_is("m2");
     let change = cluster.last_change();
     assert!(change["at_unix_ms"].as_u64().unwrap() >= due, "{change}");
@@ -126,14 +121,8 @@ fn manual_failover_reports_possible_data_loss() {
     // The receiver exits without reading the WAL that is queued in its socket.
     signal(receiver, Signal::SIGTERM);
     signal(receiver, Signal::SIGCONT);
-    let refusal = cluster.until("m2 is given up", |cluster| {
-        let status = cluster.status_at("m3")?;
-        if status["phase"] != "fencing" {
-            return None;
-        }
-        let (exit, _, err) = cluster.at("m3", &["failover", "--to", "m3", "--yes"]);
-        (exit == 3 && err.contains("SEMPRE-0026")).then_some(err)
-    });
+    cluster.until_field("/phase", "fencing");
+    let refusal = cluster.exits("m3", &["failover", "--to", "m3", "--yes"], 3, "SEMPRE-0026");
     let words: Vec<_> = refusal.split_whitespace().collect();
     let at = words.iter().position(|word| *word == "bytes").expect(&refusal);
     let bytes: u64 = words[at - 1].parse().expect(&refusal);

@@ -131,8 +131,7 @@ mod smoke {
         writer.goes_on();
         let status = cluster.until_field("/sync/record/k", 0);
         assert_eq!((&status["primary"], &status["writable"]), (&"m1".into(), &true.into()));
-        let odd = status["oddities"].to_string();
-        assert!(odd.contains("commits wait for 0 standbys instead of 1"), "{odd}");
+        cluster.until_condition(sempre_model::Condition::NoSynchronousStandby, "instead of 1");
         writer.goes_on();
         cluster.run("m2");
         cluster.until_healthy();

@@ -87,8 +87,10 @@ fn run(database: &Database, rows: u64, runs: usize) {
     });
     assert_equal(&cluster, &["--table", "hot"]);
     assert_eq!(findings(&stored(&cluster), "differences"), expected);
-    let warnings = cluster.status().unwrap()["oddities"].to_string();
-    assert!(warnings.contains("the data of b differs from that of a"), "{warnings}");
+    cluster.until_condition(
+        sempre_model::Condition::DataDiffers,
+        "the data of b differs from that of a",
+    );
     let metrics = http_get(&cluster.member("c").rest(), "/metrics").unwrap();
     let mut samples = metrics.lines().filter(|line| line.starts_with("sempre_compare_differences"));
     assert!(samples.any(|line| line.ends_with("member=\"b\"} 5")), "{metrics}");

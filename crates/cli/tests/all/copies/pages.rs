@@ -4,7 +4,7 @@ use crate::common::{
     cluster::{Cluster, data, query},
     writer::Writer,
 };
-use sempre_model::{Condition, FeatureLevel};
+use sempre_model::Condition;
 use std::{
     fs::{self, File},
     os::unix::fs::FileExt,
@@ -191,7 +191,7 @@ fn page_that_has_changed_since_the_backup_is_not_taken_from_it() {
     flush(&cluster, &["a"]);
     let page = Page::of(&cluster, "a", "orders", 5);
     let damaged = page.damage();
-    assert_ne!(cluster.at("a", &SCRUB).0, 0);
+    cluster.exits("a", &SCRUB, 1, "SEMPRE-0135");
     cluster.until_condition(Condition::DamagedPages, "public.orders");
     assert!(page.read() == damaged);
 }
@@ -202,7 +202,7 @@ fn page_that_is_damaged_on_all_members_is_not_changed() {
     let cluster = with_orders(&members);
     let pages = members.map(|member| Page::of(&cluster, member, "orders", 5));
     let damaged = pages.each_ref().map(Page::damage);
-    assert_ne!(cluster.at("a", &SCRUB).0, 0);
+    cluster.exits("a", &SCRUB, 1, "SEMPRE-0135");
     cluster.until_condition(Condition::DamagedPages, "public.orders");
     assert!(pages.each_ref().map(Page::read) == damaged);
     assert_eq!(cluster.until_primary(), "a");
@@ -219,7 +219,7 @@ fn truncated_file_is_found_by_the_comparison_that_follows_a_scheduled_scrub() {
     cluster.until_sql("b", "select 1", "1");
     cluster.until_healthy();
     assert!(cluster.ok(&SCRUB).contains("`sempre compare`"));
-    cluster.until_field("/feature_level", FeatureLevel::SUPPORTED.0);
+    cluster.until_newest_level();
     cluster.ok(&["config", "set", "scrub_schedule=*/2 * * * * *"]);
     cluster.until_condition(Condition::DataDiffers, "orders");
     // The read-only ports leave the standby out.
@@ -241,7 +241,8 @@ fn read_beyond_the_end_of_a_file_is_reported_until_the_file_is_replaced() {
     page.file.set_len(page.offset).unwrap();
     cluster.run("a");
     cluster.until_sql("a", "select 1", "1");
-    cluster.try_sql("a", "select v from orders where id = 4999").unwrap_err();
+    let error = cluster.try_sql("a", "select v from orders where id = 4999").unwrap_err();
+    assert!(error.contains("could not read block"), "{error}");
     cluster.until_condition(Condition::DataFileShort, "public.orders");
     cluster.sql("a", "drop table orders");
     cluster.sql("a", "checkpoint");

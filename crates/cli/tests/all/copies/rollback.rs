@@ -43,11 +43,7 @@ fn three_members(database: Database) {
     ALL.iter().for_each(|name| machines.roll_back(name, Volume::Data));
     machines.run(&ALL);
     machines.until_refused("has seen");
-    until("a failover needs consent", || {
-        let (code, _, error) = machines.cluster.at("a", &["failover", "--to", "a", "--yes"]);
-        assert_ne!(code, 0);
-        error.contains("SEMPRE-0115").then_some(())
-    });
+    machines.cluster.fails("a", &["failover", "--to", "a", "--yes"], "SEMPRE-0115");
     machines.accept("a");
     assert_eq!(machines.rows(), old);
     let rows = machines.write();

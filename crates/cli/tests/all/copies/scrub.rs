@@ -87,7 +87,9 @@ fn scrub_resumes_after_the_agent_is_killed() {
 fn damage_of_the_only_copy_outlasts_the_agent_and_ends_with_its_table() {
     let mut cluster = Cluster::start(vec![data("m1")], &["durability=async"]);
     damage_orders(&cluster);
-    assert!(cluster.try_sql("m1", "SELECT count(v) FROM orders").is_err());
+    assert!(
+        cluster.try_sql("m1", "SELECT count(v) FROM orders").unwrap_err().contains("invalid page")
+    );
     cluster.until_condition(Condition::DamagedPages, "orders");
     let file = cluster.member("m1").dir.join("scrub.json");
     cluster.until("the damage is stored", |_| {

@@ -22,7 +22,7 @@ fn console_shows_each_role_its_part_and_undoes_a_mistake() {
     cluster.switchover(&["--to", "db2"]);
     cluster.until_healthy();
     std::fs::remove_dir(&files).unwrap();
-    assert_ne!(cluster.at("db1", &words("backup run --files invoices")).0, 0);
+    cluster.fails("db1", &words("backup run --files invoices"), "SEMPRE-0073");
     query(&routed, r#"drop table "<b>orders""#).unwrap();
     cluster.ok(&words("config set parameters.shared_buffers=20MB parameters.app.secret=MadeUp-1 restrict_anonymous_reads=on"));
     let tokens = ["viewer", "operator", "admin"]

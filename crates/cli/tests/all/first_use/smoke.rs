@@ -32,7 +32,9 @@ fn cluster_is_set_up_for_a_team_and_its_audit_log_survives_a_failover() {
     let rule = "config hba add host shop shop 127.0.0.0/8 reject";
     assert!(cluster.at("m1", &words(rule)).2.contains("has no effect"));
     assert!(cluster.ok(&words(&format!("{rule} --position 1"))).starts_with("  1  host shop"));
-    cluster.until("the rule applies", |_| query(&url, "select 1").err());
+    cluster.until("the rule applies", |_| {
+        query(&url, "select 1").err().filter(|it| it.contains("pg_hba.conf rejects"))
+    });
     cluster.ok(&words("config hba remove 1"));
     cluster.until("the rule is gone", |_| query(&url, "select 1").ok());
 

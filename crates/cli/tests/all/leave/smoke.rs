@@ -37,7 +37,7 @@ fn standby_leaves_as_a_read_only_copy_and_the_last_member_with_its_settings_and_
     let [first, second] = ["m1", "m2"].map(|name| cluster.member(name).direct());
     let rows = |dsn: &str| until("the server runs", || query(dsn, "select count(*) from w").ok());
     assert_eq!([rows(&first), rows(&second)], ["3", "1"]);
-    assert!(query(&second, "insert into w values (4)").is_err());
+    assert!(query(&second, "insert into w values (4)").unwrap_err().contains("read-only"));
     query(&first, "insert into w values (4)").unwrap();
     assert_eq!(query(&first, "show work_mem").unwrap(), "9MB");
     let left = "select count(*) from (select rolname from pg_roles union all \

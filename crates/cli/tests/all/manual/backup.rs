@@ -45,7 +45,11 @@ fn repository_in_a_directory(page: &mut Page, cluster: &mut Cluster) {
     let [dir, key] = ["backup", "key"].map(|name| cluster.folder.path().join(name));
     let location = ["--dir", dir.to_str().unwrap(), "--key-file", key.to_str().unwrap()];
     fs::write(&key, old_key).unwrap();
-    assert_ne!(cluster.at("m1", &[&["backup", "list"], &location[..]].concat()).0, 0);
+    cluster.fails(
+        "m1",
+        &[&["backup", "list"], &location[..]].concat(),
+        "was replaced by a key rotation",
+    );
     fs::write(&key, new_key).unwrap();
     orders::insert(&server, 3);
     cluster.until_wal_archived();

@@ -111,7 +111,9 @@ fn machines_on_a_server_cannot_reach_each_other() {
     one.sh("refused 'token is not valid' backup run; sempre backup credentials --server-token token; fill 1K; sempre backup run; same
         same --server-token token --key-file main.key");
     server.sh("mv a unmounted; mkdir a");
-    server.until("the server warns", |it| it["oddities"].to_string().contains("mount its disk"));
+    server
+        .cluster
+        .until_condition(sempre_model::Condition::ServedDirectoryNotReady, "mount its disk");
 }
 
 #[test]

@@ -15,6 +15,9 @@ fn machine_is_backed_up_on_schedule_and_restored_from_its_copy_alone() {
     });
     machine
         .sh("sempre config set backup_schedule=; sempre backup copy --from main --to off --stop");
+    machine.until("no backup is due", |it| {
+        ["files", "images"].iter().all(|kind| it["repositories"][0][kind][0]["order"].is_null())
+    });
     machine.cluster.until("the jobs have ended", |_| machine.workers().is_empty().then_some(()));
     machine.sh(
         "cp src/data old; date -u +%FT%T.%3NZ >time; fill 200K; touch src/other; sempre backup run",

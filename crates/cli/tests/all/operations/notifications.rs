@@ -5,6 +5,7 @@ use crate::common::{
     cluster::{Cluster, Spec, data},
     until,
 };
+use sempre_model::Condition;
 use serde_json::Value;
 use std::{
     fs::{self, Permissions},
@@ -103,11 +104,11 @@ fn hooks_get_patroni_arguments_and_delay_no_failover() {
     cluster.until_healthy();
     fs::write(path("fail"), "").unwrap();
     cluster.ok(&["restart", "m3"]);
-    let warning = cluster.until("the status shows the failure", |cluster| {
-        let warnings = cluster.status()?["oddities"].to_string();
-        warnings.contains("the hook on_start failed on m3").then_some(warnings)
-    });
-    assert!(warning.contains("status: 7; its output ends with: <b>no route</b>"), "{warning}");
+    let status = cluster.until_condition(Condition::HookFailed, "the hook on_start failed on m3");
+    assert!(
+        status.to_string().contains("status: 7; its output ends with: <b>no route</b>"),
+        "{status}"
+    );
     fs::remove_file(path("fail")).unwrap();
 
     cluster.member_mut("m3").spec.more = table("/etc/passwd");
@@ -131,10 +132,13 @@ mod full {
         let port = base_port();
         let receiver = receive(port);
         receiver.lock().unwrap().script = vec![400, 429];
-        cluster.until_field("/feature_level", sempre_model::FeatureLevel::SUPPORTED.0);
+        cluster.until_newest_level();
         cluster.ok(&["webhook", "add", "ops", &format!("http://127.0.0.1:{port}/")]);
         cluster.switchover(&["--to", "m2"]);
-        cluster.until_warning("400 Bad Request, so a notification was dropped");
+        cluster.until_condition(
+            Condition::WebhookFailing,
+            "400 Bad Request, so a notification was dropped",
+        );
         assert!(cluster.ok(&["events"]).contains("was dropped for webhook ops"));
         // That warning is a later notification.
         let next = until("a notification", || receiver.lock().unwrap().accepted.first().cloned());
@@ -145,22 +149,72 @@ mod full {
     }
 }
 
+#[test]
+fn webhook_is_told_once_per_cluster() {
+    let mut cluster = Cluster::start(vec![data("m1"), data("m2"), data("m3")], &[]);
+    let port = base_port();
+    let receiver = receive(port);
+    let received = |event: &str, text: &str| -> Vec<Value> {
+        let matches =
+            |body: &&Value| body["event"] == event && body["text"].as_str().unwrap().contains(text);
+        receiver.lock().unwrap().accepted.iter().filter(matches).cloned().collect()
+    };
+    let wait = |event: &str, text: &str| until(event, || received(event, text).pop());
+
+    let url = format!("http://127.0.0.1:{port}/s3cret");
+
+    cluster.until_newest_level();
+    cluster.ok(&["webhook", "add", "ops", &url]);
+
+    // The queue outlasts an outage of the receiver and the loss of the Raft leader.
+    receiver.lock().unwrap().is_broken = true;
+    assert!(cluster.at("m1", &["webhook", "test", "ops"]).2.contains("503"));
+    let status = cluster.status().unwrap();
+    let leader = status["raft"]["leader"].as_str().unwrap();
+    if status["primary"] != leader {
+        cluster.switchover(&["--to", leader]);
+        cluster.until_healthy();
+    }
+    cluster.kill_members(&[leader]);
+    cluster.until_condition(Condition::WebhookFailing, "webhook ops does not accept");
+    let shown = cluster.ok(&["webhook", "list"]) + &cluster.ok(&["status"]);
+    assert!(shown.contains("503") && !shown.contains("s3cret"), "{shown}");
+    receiver.lock().unwrap().is_broken = false;
+    let failover = wait("failover", &format!("from {leader} to"));
+    assert_eq!(failover["details"]["generation"], cluster.last_change()["generation"]);
+    wait("warning", leader);
+
+    // A member without a quorum reports that itself.
+    let others: Vec<_> = ["m1", "m2", "m3"].into_iter().filter(|name| *name != leader).collect();
+    cluster.kill_members(&[others[0]]);
+    wait("warning", &format!("{} has no Raft quorum", others[1]));
+    cluster.run(leader);
+    cluster.run(others[0]);
+    wait("warning_cleared", "has no Raft quorum");
+    cluster.until_healthy();
+
+    let folder = cluster.add_repository();
+    fs::rename(&folder, folder.with_extension("moved")).unwrap();
+    fs::write(&folder, "").unwrap();
+    cluster.fails("m1", &["backup", "run"], "SEMPRE-0073");
+    wait("backup_failed", "to main failed");
+
+    wait("warning_cleared", leader);
+    assert_eq!(received("failover", &format!("from {leader} to")).len(), 1);
+    assert_eq!(received("warning", "has no Raft quorum").len(), 1);
+    assert!(cluster.members.iter().all(|member| !member.log().contains("s3cret")));
+}
+
 mod smoke {
     use super::*;
 
     #[test]
-    fn webhook_is_told_once_per_cluster() {
-        let mut cluster = Cluster::start(vec![data("m1"), data("m2"), data("m3")], &[]);
-        let port = base_port();
+    fn webhook_is_checked_tested_and_told_of_a_failed_backup() {
+        let (cluster, port) = (Cluster::formed(vec![data("m1")], &[]), base_port());
         let receiver = receive(port);
-        let received = |event: &str, text: &str| -> Vec<Value> {
-            let matches = |body: &&Value| {
-                body["event"] == event && body["text"].as_str().unwrap().contains(text)
-            };
-            receiver.lock().unwrap().accepted.iter().filter(matches).cloned().collect()
+        let count = |event: &str| {
+            receiver.lock().unwrap().accepted.iter().filter(|it| it["event"] == event).count()
         };
-        let wait = |event: &str, text: &str| until(event, || received(event, text).pop());
-
         let url = format!("http://127.0.0.1:{port}/s3cret");
         for (name, url) in
             [("ops", "example.invalid/s3cret"), ("ops", "file:///s3cret"), (&url, "ops")]
@@ -168,48 +222,24 @@ mod smoke {
             let (code, _, error) = cluster.at("m1", &["webhook", "add", name, url]);
             assert!(code == 2 && !error.contains("s3cret"), "{code}: {error}");
         }
-        cluster.until_field("/feature_level", sempre_model::FeatureLevel::SUPPORTED.0);
+        cluster.until_newest_level();
         cluster.ok(&["webhook", "add", "ops", &url]);
         cluster.ok(&["webhook", "test", "ops"]);
-        assert_eq!(received("test", "[test]").len(), 1);
-
-        // The queue outlasts an outage of the receiver and the loss of the Raft leader.
-        receiver.lock().unwrap().is_broken = true;
-        assert!(cluster.at("m1", &["webhook", "test", "ops"]).2.contains("503"));
-        let status = cluster.status().unwrap();
-        let leader = status["raft"]["leader"].as_str().unwrap();
-        if status["primary"] != leader {
-            cluster.switchover(&["--to", leader]);
-            cluster.until_healthy();
-        }
-        cluster.kill_members(&[leader]);
-        cluster.until_warning("webhook ops does not accept");
-        let shown = cluster.ok(&["webhook", "list"]) + &cluster.ok(&["status"]);
-        assert!(shown.contains("503") && !shown.contains("s3cret"), "{shown}");
-        receiver.lock().unwrap().is_broken = false;
-        let failover = wait("failover", &format!("from {leader} to"));
-        assert_eq!(failover["details"]["generation"], cluster.last_change()["generation"]);
-        wait("warning", leader);
-
-        // A member without a quorum reports that itself.
-        let others: Vec<_> =
-            ["m1", "m2", "m3"].into_iter().filter(|name| *name != leader).collect();
-        cluster.kill_members(&[others[0]]);
-        wait("warning", &format!("{} has no Raft quorum", others[1]));
-        cluster.run(leader);
-        cluster.run(others[0]);
-        wait("warning_cleared", "has no Raft quorum");
-        cluster.until_healthy();
+        assert_eq!(count("test"), 1);
+        assert!(
+            receiver
+                .lock()
+                .unwrap()
+                .accepted
+                .iter()
+                .any(|it| it["text"].to_string().contains("[test]"))
+        );
 
         let folder = cluster.add_repository();
         fs::rename(&folder, folder.with_extension("moved")).unwrap();
         fs::write(&folder, "").unwrap();
-        assert_ne!(cluster.at("m1", &["backup", "run"]).0, 0);
-        wait("backup_failed", "to main failed");
-
-        wait("warning_cleared", leader);
-        assert_eq!(received("failover", &format!("from {leader} to")).len(), 1);
-        assert_eq!(received("warning", "has no Raft quorum").len(), 1);
-        assert!(cluster.members.iter().all(|member| !member.log().contains("s3cret")));
+        cluster.fails("m1", &["backup", "run"], "SEMPRE-0073");
+        until("the receiver is told", || (count("backup_failed") > 0).then_some(()));
+        assert!(!cluster.member("m1").log().contains("s3cret"));
     }
 }

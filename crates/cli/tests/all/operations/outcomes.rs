@@ -93,10 +93,8 @@ fn lose_data(cluster: &Cluster, member: &str) {
 fn status_advises_a_restore_when_the_only_data_are_lost() {
     let cluster = Cluster::start(vec![data("m1")], &["durability=async"]);
     lose_data(&cluster, "m1");
-    let warnings = cluster.until("a restore is advised", |cluster| {
-        Some(cluster.status()?["oddities"].to_string()).filter(|it| it.contains("sempre restore"))
-    });
-    assert!(!warnings.contains("wait for the automatic"), "{warnings}");
+    let status = cluster.until_condition(sempre_model::Condition::DataMissing, "sempre restore");
+    assert!(!status["oddities"].to_string().contains("wait for the automatic"), "{status}");
 }
 
 #[test]

@@ -88,7 +88,7 @@ fn named_commands_end_the_conditions_of_backups() {
     cluster.ok(&["backup", "files", "add", "uploads", "--member", "m1", "--path", &uploads]);
     let moved = format!("{uploads}.moved");
     fs::rename(&uploads, &moved).unwrap();
-    assert_ne!(cluster.at("m1", &["backup", "run", "--files", "uploads"]).0, 0);
+    cluster.fails("m1", &["backup", "run", "--files", "uploads"], "SEMPRE-0073");
     fs::rename(&moved, &uploads).unwrap();
     follow(&cluster, (BackupFailed, "files:uploads"), "backup run");
 }

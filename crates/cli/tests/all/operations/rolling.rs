@@ -120,26 +120,33 @@ fn rolling_restart_runs_replaced_binaries_when_no_standby_may_be_promoted() {
     }
 }
 
+#[test]
+fn rolling_restart_raises_and_lowers_a_limit_without_client_errors() {
+    let mut cluster = Cluster::start(vec![data("m1"), data("m2"), witness("w1")], &[DRAIN]);
+    let idle = cluster.ok(&["restart", "--rolling", "--pending"]);
+    assert_eq!(idle, "restarted: none; m1 is the primary\n");
+    set_max_connections(&cluster, "120");
+    assert_eq!(cluster.status().unwrap()["primary"], "m2");
+    set_max_connections(&cluster, "60");
+    assert_eq!(cluster.status().unwrap()["primary"], "m2", "lowering needs no switchover");
+
+    let before = cluster.postmaster("m2");
+    cluster.ok(&["pause"]);
+    cluster.refused(&["restart", "--rolling"], "SEMPRE-0035");
+    cluster.ok(&["resume"]);
+    cluster.stop("m1");
+    let refusal = cluster.refused(&["restart", "--rolling"], "no member was restarted");
+    assert!(refusal.contains("the state of m1"), "{refusal}");
+    assert_eq!(cluster.postmaster("m2"), before);
+}
+
 mod smoke {
     use super::*;
 
     #[test]
-    fn rolling_restart_raises_and_lowers_a_limit_without_client_errors() {
-        let mut cluster = Cluster::start(vec![data("m1"), data("m2"), witness("w1")], &[DRAIN]);
-        let idle = cluster.ok(&["restart", "--rolling", "--pending"]);
-        assert_eq!(idle, "restarted: none; m1 is the primary\n");
+    fn rolling_restart_raises_a_limit_without_client_errors() {
+        let cluster = Cluster::start(vec![data("m1"), data("m2")], &[DRAIN]);
         set_max_connections(&cluster, "120");
         assert_eq!(cluster.status().unwrap()["primary"], "m2");
-        set_max_connections(&cluster, "60");
-        assert_eq!(cluster.status().unwrap()["primary"], "m2", "lowering needs no switchover");
-
-        let before = cluster.postmaster("m2");
-        cluster.ok(&["pause"]);
-        cluster.refused(&["restart", "--rolling"], "SEMPRE-0035");
-        cluster.ok(&["resume"]);
-        cluster.stop("m1");
-        let refusal = cluster.refused(&["restart", "--rolling"], "no member was restarted");
-        assert!(refusal.contains("the state of m1"), "{refusal}");
-        assert_eq!(cluster.postmaster("m2"), before);
     }
 }

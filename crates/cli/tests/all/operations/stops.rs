@@ -2,11 +2,13 @@
 
 use crate::common::{
     Background, base_port,
-    cluster::{Cluster, data, dsn, query, signal},
+    cluster::{Cluster, data, dsn, query, signal, witness},
+    conditions::warning,
     program, route, sempre, until,
     writer::Writer,
 };
 use nix::{sys::signal::Signal, unistd::Pid};
+use sempre_model::Condition;
 use serde_json::Value;
 use std::{
     fs,
@@ -62,7 +64,7 @@ fn until_long_silent(cluster: &Cluster, name: &str) -> Value {
 
 fn start(names: &[&str]) -> Cluster {
     let cluster = Cluster::start(names.iter().map(|name| data(name)).collect(), &[]);
-    cluster.until_field("/feature_level", sempre_model::FeatureLevel::SUPPORTED.0);
+    cluster.until_newest_level();
     cluster
 }
 
@@ -179,16 +181,55 @@ fn server_started_by_hand_is_killed_and_a_hung_standby_is_restarted() {
     });
 }
 
+#[test]
+fn maintenance_mode_keeps_the_primary_and_its_sessions() {
+    let mut cluster = start(&["m1", "m2", "m3"]);
+    let (_router, standalone) = standalone_router(&cluster);
+
+    let (server, generation) =
+        (cluster.postmaster("m1"), cluster.until_healthy()["generation"].clone());
+
+    let session = Session::open(&standalone);
+    session.run("select 1");
+
+    // In maintenance mode, every agent can be stopped or killed.
+    cluster.ok(&["maintenance", "on"]);
+    cluster.refused(&["switchover", "--yes"], "maintenance mode");
+    cluster.refused(&["resume"], "maintenance off");
+    cluster.kill_agent("m1");
+    until_long_silent(&cluster, "m1");
+    cluster.refused(&["maintenance", "off"], "--force");
+    cluster.stop_agent("m2");
+    cluster.stop_agent("m3");
+    session.run("insert into w values (-3)");
+    query(&standalone, "insert into w values (-4)").unwrap();
+    for name in ["m1", "m2", "m3"] {
+        cluster.run(name);
+    }
+    cluster.until_status("the agents are back", |status| {
+        status["writable"] == true && status["raft"]["quorum"] == true
+    });
+    cluster.ok(&["maintenance", "off"]);
+    assert_eq!(cluster.until_healthy()["generation"], generation);
+    assert_eq!(cluster.postmaster("m1"), server);
+
+    // The lease needs renewals again: without its agent, the primary is stopped and replaced.
+    cluster.kill_agent("m1");
+    cluster.until_successor("m1");
+    assert_eq!(cluster.postmaster("m1"), None);
+    cluster.has_rows(&[-3, -4]);
+}
+
 mod smoke {
     use super::*;
 
     #[test]
-    fn agent_restart_and_maintenance_mode_keep_the_primary_and_its_sessions() {
-        let mut cluster = start(&["m1", "m2", "m3"]);
+    fn agent_restart_keeps_the_primary_and_its_sessions() {
+        let mut cluster = Cluster::start(vec![data("m1"), data("m2"), witness("w1")], &[]);
+        cluster.until_newest_level();
         let (_router, standalone) = standalone_router(&cluster);
-        let routes = [cluster.member("m2").read_write(), standalone.clone()];
-        let (server, generation) =
-            (cluster.postmaster("m1"), cluster.until_healthy()["generation"].clone());
+        let (routes, server) =
+            ([cluster.member("m2").read_write(), standalone], cluster.postmaster("m1"));
 
         // Open transactions and new sessions work while the primary's agent is stopped.
         let sessions = routes.each_ref().map(|route| Session::open(route));
@@ -197,7 +238,7 @@ mod smoke {
         cluster.stop_agent("m1");
         let status = until_long_silent(&cluster, "m1");
         assert_eq!(status["writable"], true, "{status}");
-        assert!(status["oddities"].to_string().contains("no failover is possible"), "{status}");
+        assert!(warning(&status, Condition::LeaseHeld, "").is_some(), "{status}");
         sessions.iter().for_each(|session| session.run("commit"));
         for route in &routes {
             assert_eq!(query(route, "select count(*) from w").unwrap(), "2");
@@ -205,33 +246,8 @@ mod smoke {
         cluster.refused(&["failover", "--to", "m2", "--allow-data-loss", "--yes"], "lease is held");
         cluster.refused(&["maintenance", "off", "--force"], "still runs");
         cluster.run("m1");
-        cluster.until_healthy();
-
-        // In maintenance mode, every agent can be stopped or killed.
-        cluster.ok(&["maintenance", "on"]);
-        cluster.refused(&["switchover", "--yes"], "maintenance mode");
-        cluster.refused(&["resume"], "maintenance off");
-        cluster.kill_agent("m1");
-        until_long_silent(&cluster, "m1");
-        cluster.refused(&["maintenance", "off"], "--force");
-        cluster.stop_agent("m2");
-        cluster.stop_agent("m3");
-        sessions[1].run("insert into w values (-3)");
-        query(&standalone, "insert into w values (-4)").unwrap();
-        for name in ["m1", "m2", "m3"] {
-            cluster.run(name);
-        }
-        cluster.until_status("the agents are back", |status| {
-            status["writable"] == true && status["raft"]["quorum"] == true
-        });
-        cluster.ok(&["maintenance", "off"]);
-        assert_eq!(cluster.until_healthy()["generation"], generation);
+        assert_eq!(cluster.until_healthy()["generation"], 1);
         assert_eq!(cluster.postmaster("m1"), server);
-
-        // The lease needs renewals again: without its agent, the primary is stopped and replaced.
-        cluster.kill_agent("m1");
-        cluster.until_successor("m1");
-        assert_eq!(cluster.postmaster("m1"), None);
-        cluster.has_rows(&[-1, -2, -3, -4]);
+        cluster.has_rows(&[-1, -2]);
     }
 }

@@ -31,17 +31,17 @@ struct Lab {
 
 impl Lab {
     async fn start() -> Result<Self> {
-        Self::with_members(3).await
+        Self::with_members(3, &[]).await
     }
 
-    async fn with_members(members: usize) -> Result<Self> {
+    async fn with_members(members: usize, settings: &[&str]) -> Result<Self> {
         let (engine, binary) = (Engine::Postgresql, crate::common::binary().into());
         let options = Options {
             engine,
             group: false,
             binary,
             members,
-            settings: vec![],
+            settings: settings.iter().map(|&it| it.into()).collect(),
             disks: false,
             zones: false,
             witness: false,
@@ -300,82 +300,76 @@ mod full {
     }
 }
 
-mod smoke {
-    use super::*;
-
-    #[test]
-    #[ignore = "needs root: makes network namespaces"]
-    fn virtual_ip_moves_under_faults_and_never_has_two_holders() {
-        scope::run(async {
-            let mut lab = Lab::start().await?;
-            lab.set(BOTH)?;
-            for fault in [
-                "partition",
-                "one network",
-                "frozen agent",
-                "frozen helper",
-                "frozen agent and helper",
-                "stopped agent",
-                "killed agent",
-                "killed helper",
-                "host loss",
-            ] {
-                let holder = lab.settled(3).await?;
-                let (agent, helper) = (lab.cluster.agent(&holder)?.pid, lab.helper(&holder)?.pid);
-                let topology = &lab.cluster.base().topology;
-                let began = std::time::Instant::now();
-                match fault {
-                    "partition" => topology.cut(&holder)?,
-                    "one network" => {
-                        topology.links().set([(holder.as_str(), Net::A, Link::CUT)])?
-                    }
-                    "frozen agent" => signal("-STOP", &[agent])?,
-                    "frozen helper" => signal("-STOP", &[helper])?,
-                    "frozen agent and helper" => signal("-STOP", &[agent, helper])?,
-                    "killed agent" => lab.stop_agent(&holder, "-KILL").await?,
-                    "killed helper" => signal("-KILL", &[helper])?,
-                    "stopped agent" => lab.stop_agent(&holder, "-TERM").await?,
-                    _ => topology.power_off(&holder)?,
-                }
-                lab.served_by(|host| host != holder).await.context(fault)?;
-                eprintln!("{fault}: moved from {holder} in {:.2?}", began.elapsed());
-                topology.restore(&holder)?;
-                if fault == "killed helper" {
-                    lab.warns(&holder, "the address helper has exited").await?;
-                    lab.stop_agent(&holder, "-TERM").await?;
-                }
-                match fault {
-                    "partition" | "one network" => {}
-                    _ if fault.starts_with("frozen") => signal("-CONT", &[agent, helper])?,
-                    _ => lab.cluster.start_agent(&holder).await?,
-                }
-            }
-
-            // The new holder leaves the address to a host that took it while no member had a majority.
-            lab.settled(3).await?;
+#[test]
+#[ignore = "needs root: makes network namespaces"]
+fn virtual_ip_moves_under_faults_and_never_has_two_holders() {
+    scope::run(async {
+        let mut lab = Lab::start().await?;
+        lab.set(BOTH)?;
+        for fault in [
+            "partition",
+            "one network",
+            "frozen agent",
+            "frozen helper",
+            "frozen agent and helper",
+            "stopped agent",
+            "killed agent",
+            "killed helper",
+            "host loss",
+        ] {
+            let holder = lab.settled(3).await?;
+            let (agent, helper) = (lab.cluster.agent(&holder)?.pid, lab.helper(&holder)?.pid);
             let topology = &lab.cluster.base().topology;
-            ["h1", "h2", "h3"].into_iter().try_for_each(|host| topology.cut(host))?;
-            lab.warns("h1", "no member is known to hold the virtual IP 10.77.1.200/24").await?;
-            wait_until("the address is removed", DEADLINE, async || {
-                lab.v4.samples().holders.is_empty()
-            })
-            .await?;
-            lab.ip(APP, "addr add 10.77.1.200/24 dev net-a")?;
-            topology.links().restore()?;
-            lab.warns("h1", "answers for 10.77.1.200").await?;
-            ensure!(lab.v4.samples().holders.is_empty());
-            lab.ip(APP, "addr del 10.77.1.200/24 dev net-a")?;
-            lab.served_by(|_| true).await
+            let began = std::time::Instant::now();
+            match fault {
+                "partition" => topology.cut(&holder)?,
+                "one network" => topology.links().set([(holder.as_str(), Net::A, Link::CUT)])?,
+                "frozen agent" => signal("-STOP", &[agent])?,
+                "frozen helper" => signal("-STOP", &[helper])?,
+                "frozen agent and helper" => signal("-STOP", &[agent, helper])?,
+                "killed agent" => lab.stop_agent(&holder, "-KILL").await?,
+                "killed helper" => signal("-KILL", &[helper])?,
+                "stopped agent" => lab.stop_agent(&holder, "-TERM").await?,
+                _ => topology.power_off(&holder)?,
+            }
+            lab.served_by(|host| host != holder).await.context(fault)?;
+            eprintln!("{fault}: moved from {holder} in {:.2?}", began.elapsed());
+            topology.restore(&holder)?;
+            if fault == "killed helper" {
+                lab.warns(&holder, "the address helper has exited").await?;
+                lab.stop_agent(&holder, "-TERM").await?;
+            }
+            match fault {
+                "partition" | "one network" => {}
+                _ if fault.starts_with("frozen") => signal("-CONT", &[agent, helper])?,
+                _ => lab.cluster.start_agent(&holder).await?,
+            }
+        }
+
+        // The new holder leaves the address to a host that took it while no member had a majority.
+        lab.settled(3).await?;
+        let topology = &lab.cluster.base().topology;
+        ["h1", "h2", "h3"].into_iter().try_for_each(|host| topology.cut(host))?;
+        lab.warns("h1", "no member is known to hold the virtual IP 10.77.1.200/24").await?;
+        wait_until("the address is removed", DEADLINE, async || {
+            lab.v4.samples().holders.is_empty()
         })
-        .unwrap();
-    }
+        .await?;
+        lab.ip(APP, "addr add 10.77.1.200/24 dev net-a")?;
+        topology.links().restore()?;
+        lab.warns("h1", "answers for 10.77.1.200").await?;
+        ensure!(lab.v4.samples().holders.is_empty());
+        lab.ip(APP, "addr del 10.77.1.200/24 dev net-a")?;
+        lab.served_by(|_| true).await
+    })
+    .unwrap();
 }
 
 #[test]
 #[ignore = "needs root: makes network namespaces"]
 fn virtual_ip_keeps_sessions_and_moves_with_a_tie_breaker() {
     scope::run(async {
-        let mut lab = Lab::with_members(2).await?;
+        let mut lab = Lab::with_members(2, &[]).await?;
         lab.cluster.back_up_to_new_repository().await?;
         lab.cluster.operate(&["tie-breaker", "set", "main"]).await?;
         lab.set(BOTH)?;
@@ -400,4 +394,21 @@ fn virtual_ip_keeps_sessions_and_moves_with_a_tie_breaker() {
         lab.served_by(|host| host == other).await
     })
     .unwrap();
+}
+
+mod smoke {
+    use super::*;
+
+    #[test]
+    #[ignore = "needs root: makes network namespaces"]
+    fn virtual_ip_leaves_a_partitioned_host_and_never_has_two_holders() {
+        scope::run(async {
+            let lab = Lab::with_members(3, &crate::common::timers::PATIENT).await?;
+            lab.set(BOTH)?;
+            let holder = lab.settled(3).await?;
+            lab.cluster.base().topology.cut(&holder)?;
+            lab.served_by(|host| host != holder).await
+        })
+        .unwrap();
+    }
 }

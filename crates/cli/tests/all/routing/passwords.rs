@@ -14,7 +14,9 @@ fn new_password_works_immediately_on_lagging_member() {
     };
     let ann = |password: &str| with(m2.read_write(), password);
     query(&direct, "create role ann login password 'first'").unwrap();
-    cluster.until("the line counts", |_| ann("wrong").is_err().then_some(()));
+    cluster.until("the line counts", |_| {
+        ann("wrong").err().filter(|it| it.contains("password authentication failed"))
+    });
     assert_eq!(ann("first").unwrap(), "ann");
 
     let standby = cluster.member("m2").direct();

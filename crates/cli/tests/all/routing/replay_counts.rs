@@ -1,7 +1,7 @@
 //! The counts of replayed and failed transactions in the history, the console and the metrics.
 
 mod smoke {
-    use crate::common::cluster::{Cluster, data, query};
+    use crate::common::cluster::{Cluster, data, query, witness};
     use serde_json::json;
     use tokio_postgres::{Client, NoTls, error::SqlState};
 
@@ -14,7 +14,7 @@ mod smoke {
 
     #[test]
     fn transaction_with_a_generated_key_commits_after_a_crash_and_is_counted() {
-        let members = vec![data("m1"), data("m2"), data("m3")];
+        let members = vec![data("m1"), data("m2"), witness("m3")];
         let cluster = Cluster::start(members, &["on_crash=failover"]);
         cluster.until_field("/survives/any_member", true);
         let [second, third] = ["m2", "m3"].map(|name| cluster.member(name).read_write());

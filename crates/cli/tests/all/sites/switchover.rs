@@ -35,7 +35,7 @@ impl Session {
             while !stopped.load(Ordering::Relaxed) {
                 client.execute(&insert, &[&row.load(Ordering::Relaxed)]).await.unwrap();
                 row.fetch_add(1, Ordering::Relaxed);
-                tokio::time::sleep(std::time::Duration::from_millis(2)).await;
+                tokio::time::sleep(std::time::Duration::from_millis(10)).await;
             }
             let kept: String = client.query_one("show work_mem", &[]).await.unwrap().get(0);
             assert_eq!(kept, "7MB");
@@ -89,40 +89,42 @@ fn standby_site_survives_failovers_at_both_sites() {
     until_equal(&east, &west);
 }
 
-mod smoke {
-    use super::*;
+#[test]
+fn sessions_at_standbys_survive_a_site_switchover_and_back() {
+    let (east, west) = two_sites();
+    switch_over_and_back(&east, &west, ["a2", "b2"]);
+}
 
-    #[test]
-    fn sessions_survive_a_site_switchover_and_back() {
-        let (east, west) = two_sites();
-        let router = SiteRouter::start(&[&east, &west], &[]);
-        let routed = dsn("127.0.0.1", router.port);
-        until("the router serves", || query(&routed, "select 1").ok());
-        let ports = [routed, east.member("a2").read_write(), west.member("b2").read_write()];
-        let sessions: Vec<_> =
-            ports.into_iter().zip(1..).map(|(dsn, n)| Session::start(dsn, n * 1_000_000)).collect();
-        let all_go_on = || sessions.iter().for_each(Session::goes_on);
-        all_go_on();
+/// The sessions use a standalone router, and the routers of these members of `east` and `west`.
+fn switch_over_and_back(east: &Cluster, west: &Cluster, through: [&str; 2]) {
+    let router = SiteRouter::start(&[east, west], &[]);
+    let routed = dsn("127.0.0.1", router.port);
+    until("the router serves", || query(&routed, "select 1").ok());
+    let ports =
+        [routed, east.member(through[0]).read_write(), west.member(through[1]).read_write()];
+    let sessions: Vec<_> =
+        ports.into_iter().zip(1..).map(|(dsn, n)| Session::start(dsn, n * 1_000_000)).collect();
+    let all_go_on = || sessions.iter().for_each(Session::goes_on);
+    all_go_on();
 
-        let done = east.site(&["switchover", "--yes"]);
-        assert_eq!((&done["site"], &done["epoch"]), (&"west".into(), &2.into()));
-        all_go_on();
-        west.until_healthy();
-        east.until_following();
-        assert_eq!(west.last_change()["cause"], "switchover");
-        // A repeated command with a target does not switch back.
-        assert_eq!(east.site(&["switchover", "--to", "west", "--yes"])["epoch"], 2);
+    let done = east.site(&["switchover", "--yes"]);
+    assert_eq!((&done["site"], &done["epoch"]), (&"west".into(), &2.into()));
+    all_go_on();
+    west.until_healthy();
+    east.until_following();
+    assert_eq!(west.last_change()["cause"], "switchover");
+    // A repeated command with a target does not switch back.
+    assert_eq!(east.site(&["switchover", "--to", "west", "--yes"])["epoch"], 2);
 
-        // The standby site can ask too.
-        assert_eq!(east.site(&["switchover", "--yes"])["epoch"], 3);
-        all_go_on();
-        east.until_healthy();
-        west.until_following();
-        east.has_rows(&sessions.into_iter().flat_map(Session::stop).collect::<Vec<_>>());
-        until_equal(&east, &west);
-        let rewound = |events: Vec<serde_json::Value>| events.iter().any(|e| e["rule"] == "rejoin");
-        assert!(!rewound(east.events()) && !rewound(west.events()));
-    }
+    // The standby site can ask too.
+    assert_eq!(east.site(&["switchover", "--yes"])["epoch"], 3);
+    all_go_on();
+    east.until_healthy();
+    west.until_following();
+    east.has_rows(&sessions.into_iter().flat_map(Session::stop).collect::<Vec<_>>());
+    until_equal(east, west);
+    let rewound = |events: Vec<serde_json::Value>| events.iter().any(|e| e["rule"] == "rejoin");
+    assert!(!rewound(east.events()) && !rewound(west.events()));
 }
 
 /// Its walreceiver waits at the end of the old timeline, and the delayed replay does not stop it.
@@ -142,4 +144,15 @@ fn delayed_standby_keeps_its_delay_after_a_site_switchover() {
     east.site(&["switchover", "--yes"]);
     west.until_field("/members/1/state", "delayed");
     assert_eq!(query(&delayed, "select count(*) from w").unwrap(), "0");
+}
+
+mod smoke {
+    use super::*;
+
+    #[test]
+    fn sessions_survive_a_site_switchover_and_back() {
+        let east = Cluster::start(vec![data("a1")], &["durability=async"]);
+        let west = east.standby_site(vec![data("b1")], &["durability=async"]);
+        switch_over_and_back(&east, &west, ["a1", "b1"]);
+    }
 }

@@ -53,7 +53,7 @@ fn expired_key_shows_and_stops_writes_only_with_a_lost_member() {
     bucket.server.always(Some(Fault::Code(403)));
     cluster.until_condition(Condition::TieBreakerFailing, "b cannot use the tie-breaker");
     assert!(!super::survives_any_member(&cluster));
-    assert_ne!(cluster.at("a", &["tie-breaker", "check"]).0, 0);
+    cluster.fails("a", &["tie-breaker", "check"], "SEMPRE-0071");
     writer.goes_on();
     cluster.kill_members(&["a"]);
     stays_standby(&cluster, "b", "its claim failed");

@@ -51,7 +51,7 @@ fn survives_any_member(cluster: &Cluster) -> bool {
 
 /// Waits until the only running member says why it does not continue.
 fn stays_standby(cluster: &Cluster, member: &str, why: &str) {
-    let status = cluster.until_warning(why);
+    let status = cluster.until_condition(sempre_model::Condition::TieBreakerWaiting, why);
     assert_eq!(
         (&status["raft"]["voters"], &status["tie_breaker"]["state"]),
         (&2.into(), &"waiting".into())

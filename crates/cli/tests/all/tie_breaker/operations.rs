@@ -16,7 +16,7 @@ fn third_member_joins_and_leaves_without_a_restart_of_the_primary() {
     cluster.place(witness("c"));
     cluster.join("c");
     assert_eq!(cluster.until_healthy()["tie_breaker"]["state"], "unused");
-    assert!(cluster.refused(&super::SET, "SEMPRE").contains("is for two voters"));
+    cluster.refused(&super::SET, "is for two voters");
     cluster.ok(&["remove", "--yes", "c"]);
     until_paired(&cluster);
     assert_eq!(cluster.postmaster("a"), database);

@@ -38,7 +38,7 @@ fn unsuitable_repository_is_refused_and_nothing_changes() {
     cluster.ok(&SET);
     cluster.refused(&["backup", "detach", "main", "--yes"], "main is the tie-breaker");
     cluster.ok(&["tie-breaker", "remove"]);
-    cluster.until_warning("two voters tolerate no failure");
+    cluster.until_condition(sempre_model::Condition::TieBreakerMissing, "");
 }
 
 #[test]

@@ -198,11 +198,7 @@ pub fn interruptions() {
     );
 }
 
-mod smoke {
-    use super::*;
-
-    #[test]
-    fn table_is_restored_from_a_standby_host_and_shares_nothing_with_the_original() {
-        tables(&Shop::start(vec![data("m1"), data("m2")]));
-    }
+#[test]
+fn table_is_restored_from_a_standby_host_and_shares_nothing_with_the_original() {
+    tables(&Shop::start(vec![data("m1"), data("m2")]));
 }

@@ -21,7 +21,9 @@ fn replaced_server_receives_nothing(database: &Database) {
     let mut cluster = database.cluster(&["a", "b", "c"]);
     wait_for_level(&cluster, CURRENT_LEVEL);
     cluster.kill_agent("c");
-    cluster.until("c is removed", |c| (c.at("a", &["remove", "c", "--yes"]).0 == 0).then_some(()));
+    cluster.until_silent("c");
+    cluster.until_quorum();
+    cluster.ok(&["remove", "c", "--yes"]);
     place_as(&mut cluster, "new", "c");
     cluster.join("new");
     cluster.until("the new machine has the table", |c| database.rows(c, "new").ok());

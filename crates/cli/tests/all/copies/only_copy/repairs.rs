@@ -32,5 +32,5 @@ fn diverged_members_are_repaired_in_turn_and_only_if_their_wal_is_saved() {
     assert!(table.exists());
     cluster.ok(&["reinit", "m3", "--yes"]);
     cluster.until_healthy();
-    assert!(cluster.try_sql("m3", "table only_here").is_err());
+    assert!(cluster.try_sql("m3", "table only_here").unwrap_err().contains("does not exist"));
 }

@@ -95,9 +95,7 @@ fn switchover_succeeds_without_a_free_connection(cluster: &mut Cluster) {
         Condition::ConnectionsNearlyExhausted,
         "connections are nearly exhausted on m2",
     );
-    cluster.until("the switchover succeeds", |cluster| {
-        (cluster.at("m2", &["switchover", "--yes", "--force", "--to", "m1"]).0 == 0).then_some(())
-    });
+    cluster.ok_at("m2", &["switchover", "--yes", "--force", "--to", "m1"]);
     let end = "select count(pg_terminate_backend(pid)) from pg_stat_activity \
         where wait_event = 'PgSleep'";
     query(&format!("{}&replication=database", cluster.member("m1").direct()), end).unwrap();

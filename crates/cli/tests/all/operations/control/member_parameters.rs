@@ -49,7 +49,7 @@ fn member_parameters_are_checked_applied_shown_and_not_cloned() {
     assert_eq!(cluster.sql("m2", "show work_mem; show shared_buffers"), "4MB\n20MB");
 
     cluster.exits("m2", &["config", "set", "postgresql.work_mem=5MB"], 0, "m1 overrides work_mem");
-    assert_ne!(cluster.at("m1", &["config", "set", "postgresql.work_mem=much"]).0, 0);
+    cluster.exits("m1", &["config", "set", "postgresql.work_mem=much"], 2, "SEMPRE-0033");
     cluster.until_sql("m2", "show work_mem", "5MB");
     assert_eq!(cluster.sql("m1", "show work_mem"), "9MB");
     assert!(cluster.ok(&["config", "show"]).contains("m2 overrides shared_buffers"));

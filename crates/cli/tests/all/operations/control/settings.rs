@@ -2,6 +2,7 @@
 
 use super::start;
 use crate::common::cluster::Cluster;
+use sempre_model::Condition;
 use std::{fs::OpenOptions, io::Write, path::Path};
 
 #[test]
@@ -80,14 +81,20 @@ fn risks_are_warnings(cluster: &Cluster) {
         cluster.sql("m1", statement);
     }
     cluster.write_local("m1", 12_000);
-    for warning in [
-        "m2 cannot reload its configuration",
-        "on m1, ALTER SYSTEM overrides the cluster's value of work_mem",
-        "on m1, synchronous_commit is local for database template1",
-        "inactive replication slot forgotten",
-        "WAL archiving fails on m1",
+    for (condition, words) in [
+        (Condition::ConfigurationFileInvalid, "m2 cannot reload"),
+        (
+            Condition::ParameterOverridden,
+            "on m1, ALTER SYSTEM overrides the cluster's value of work_mem",
+        ),
+        (
+            Condition::SynchronousCommitWeakened,
+            "on m1, synchronous_commit is local for database template1",
+        ),
+        (Condition::InactiveSlot, "slot forgotten"),
+        (Condition::ArchiveCommandFailing, "fails on m1"),
     ] {
-        cluster.until_warning(warning);
+        cluster.until_condition(condition, words);
     }
     std::fs::write(&own, correct).unwrap();
     for statement in [

@@ -52,7 +52,5 @@ fn status_names_a_users_slot_that_holds_the_horizon_on_a_former_primary() {
     cluster
         .until_condition(Condition::PhysicalSlotHoldsXmin, "reports on the standby m1 has an xmin");
     cluster.sql("m1", "select pg_drop_replication_slot('reports')");
-    cluster.until("the warning is gone", |cluster| {
-        (!cluster.status()?["oddities"].to_string().contains("has an xmin")).then_some(())
-    });
+    cluster.until_condition_ends(Condition::PhysicalSlotHoldsXmin);
 }

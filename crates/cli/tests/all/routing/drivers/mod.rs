@@ -168,7 +168,7 @@ mod smoke {
     #[test]
     #[ignore = "needs client drivers"]
     fn drivers_work_and_keep_their_sessions_across_a_switchover() {
-        let demo = Demo::start("", &[]);
+        let demo = Demo::start("", &["--members", "2"]);
         drivers_work(demo.text("read_write"), || {
             let (code, _, err) = demo.sempre(&["switchover", "--to", "m2", "--yes"]);
             assert_eq!(code, 0, "{err}");
