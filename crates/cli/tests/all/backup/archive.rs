@@ -1,12 +1,12 @@
 //! Repositories in the sync set, and failovers that use archived WAL.
 
-use super::served::init_s3;
 use crate::common::{
+    bucket::Bucket,
     cluster::{Cluster, data, query, signal, witness},
     writer::Writer,
 };
 use nix::{sys::signal::Signal, unistd::Pid};
-use sempre_test_support::s3;
+
 use serde_json::json;
 use std::path::PathBuf;
 
@@ -71,11 +71,7 @@ fn survives_the_loss_of_the_database(cluster: &mut Cluster) {
 #[test]
 fn s3_repository_survives_loss_of_the_only_database() {
     let mut cluster = one_database(|_| String::new());
-    let runtime = tokio::runtime::Runtime::new().unwrap();
-    let stored = cluster.folder.path().join("s3");
-    let server = runtime.block_on(s3::Server::start_tls(&stored)).unwrap();
-    let init = init_s3(&cluster, &server.config(), "TOPSECRET");
-    cluster.ok(&init.iter().map(String::as_str).collect::<Vec<_>>());
+    let _bucket = Bucket::init(&cluster);
     cluster.ok(&["backup", "run"]);
     survives_the_loss_of_the_database(&mut cluster);
 }

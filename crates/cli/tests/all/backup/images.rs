@@ -1,11 +1,11 @@
 //! Backups of disk images: the commands, schedules and drills, and S3.
 
-use super::served::init_s3;
 use crate::common::{
+    bucket::Bucket,
     cluster::{Cluster, data, witness},
     words,
 };
-use sempre_test_support::s3::{Behaviour, Server};
+use sempre_test_support::s3::Behaviour;
 use serde_json::Value;
 use std::{
     fs::{self, File},
@@ -54,12 +54,10 @@ fn state(cluster: &Cluster) -> Option<Value> {
 #[test]
 fn image_in_s3_needs_few_requests_and_reports_object_lock() {
     let cluster = Cluster::formed(vec![data("m1")], &[]);
-    let runtime = tokio::runtime::Runtime::new().unwrap();
-    let server = runtime.block_on(Server::start_tls(&cluster.folder.path().join("s3"))).unwrap();
     let packs_retained_until = Some("2020-01-01T00:00:00Z");
-    server.behave(Behaviour { packs_retained_until, ..Behaviour::default() });
-    let init = init_s3(&cluster, &server.config(), "TOPSECRET");
-    cluster.ok(&Vec::from_iter(init.iter().map(String::as_str)));
+    let bucket =
+        Bucket::init_with(&cluster, Behaviour { packs_retained_until, ..Behaviour::default() });
+    let server = &bucket.server;
     let disk = cluster.shared_dir("disks").join("vm.raw");
     let mut content = write(&disk, 0, &vec![7; 16 * MB as usize]);
     let add = format!("backup images add vm --member m1 --path {}", disk.display());

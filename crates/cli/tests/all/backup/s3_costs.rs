@@ -1,12 +1,12 @@
 //! A cluster on an S3 store that answers in 20 ms: its requests, credentials and Object Lock.
 
-use super::served::init_s3;
 use crate::common::{
+    bucket::Bucket,
     cluster::{Cluster, data, query},
     program,
     writer::Writer,
 };
-use sempre_test_support::s3::{Behaviour, Logged, Server};
+use sempre_test_support::s3::{Behaviour, Logged};
 use std::{
     process::Command,
     time::{Duration, Instant},
@@ -19,13 +19,11 @@ fn count(log: &[Logged], kind: &str, path: &str) -> usize {
 #[test]
 fn wal_is_batched_unless_commits_wait_and_credentials_are_replaced() {
     let cluster = Cluster::formed(vec![data("m1")], &[]);
-    let runtime = tokio::runtime::Runtime::new().unwrap();
-    let server = runtime.block_on(Server::start_tls(&cluster.folder.path().join("s3"))).unwrap();
+
     let latency = Duration::from_millis(20);
     let behaviour = Behaviour { latency, denies_deletes: true, ..Behaviour::default() };
-    server.behave(behaviour.clone());
-    let init = init_s3(&cluster, &server.config(), "TOPSECRET");
-    cluster.ok(&init.iter().map(String::as_str).collect::<Vec<_>>());
+    let bucket = Bucket::init_with(&cluster, behaviour.clone());
+    let server = &bucket.server;
     cluster.ok(&["backup", "run"]);
 
     let direct = cluster.member("m1").direct();
@@ -95,11 +93,12 @@ fn requests_and_commit_latency() {
     const SECONDS: f64 = 60.0;
     const MONTH: f64 = 30.0 * 86_400.0;
     let cluster = Cluster::formed(vec![data("m1")], &[]);
-    let runtime = tokio::runtime::Runtime::new().unwrap();
-    let server = runtime.block_on(Server::start_tls(&cluster.folder.path().join("s3"))).unwrap();
-    server.behave(Behaviour { latency: Duration::from_millis(20), ..Behaviour::default() });
-    let init = init_s3(&cluster, &server.config(), "TOPSECRET");
-    cluster.ok(&init.iter().map(String::as_str).collect::<Vec<_>>());
+
+    let bucket = Bucket::init_with(
+        &cluster,
+        Behaviour { latency: Duration::from_millis(20), ..Behaviour::default() },
+    );
+    let server = &bucket.server;
     cluster.ok(&["backup", "run"]);
     let (direct, script) =
         (cluster.member("m1").direct(), cluster.folder.path().join("insert.sql"));

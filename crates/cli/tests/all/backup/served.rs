@@ -2,6 +2,7 @@
 //! does not block the others.
 
 use crate::common::{
+    bucket::Bucket,
     cluster::{Cluster, Spec, data, signal, witness},
     text,
     writer::Writer,
@@ -89,19 +90,6 @@ fn unavailable_repository_does_not_block_another() {
     }
 }
 
-/// The arguments that create the repository `main` in this store.
-pub fn init_s3(cluster: &Cluster, at: &sempre_backup::S3Config, secret: &str) -> Vec<String> {
-    let below = |name: &str| cluster.folder.path().join(name);
-    let (ca, credentials) = (below("ca.pem"), below("credentials"));
-    std::fs::write(&ca, at.ca_pem.as_ref().unwrap()).unwrap();
-    let lines = format!("[default]\naws_access_key_id = me\naws_secret_access_key = {secret}\n");
-    std::fs::write(&credentials, lines).unwrap();
-    let endpoint = at.endpoint.as_ref().unwrap();
-    let words = ["backup", "init", "main", "--s3", "bucket/here", "--s3-endpoint", endpoint];
-    let words = words.into_iter().chain(["--s3-credentials", text(&credentials)]);
-    words.chain(["--s3-ca", text(&ca)]).map(str::to_owned).collect()
-}
-
 #[test]
 fn a_witness_keeps_backups_that_a_stolen_credential_cannot_remove() {
     let specs = vec![data("m1"), data("m2"), witness("w1")];
@@ -185,14 +173,8 @@ mod smoke {
     #[test]
     fn cluster_backs_up_to_and_restores_from_s3() {
         let mut cluster = Cluster::formed(vec![data("m1")], &[]);
-        let runtime = tokio::runtime::Runtime::new().unwrap();
-        let stored = cluster.folder.path().join("s3");
-        let server = runtime.block_on(s3::Server::start_tls(&stored)).unwrap();
-        let at = server.config();
-        let init = |secret| {
-            let init = init_s3(&cluster, &at, secret);
-            cluster.at("m1", &init.iter().map(String::as_str).collect::<Vec<_>>())
-        };
+        let bucket = Bucket::start(&cluster);
+        let (server, init) = (&bucket.server, |secret| bucket.try_init(&cluster, secret));
         let (_, _, err) = init("GUESSED");
         assert!(err.contains("SEMPRE-0071") && !err.contains("GUESSED"), "{err}");
         let (code, _, err) = init("TOPSECRET");

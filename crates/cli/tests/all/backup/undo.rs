@@ -17,17 +17,13 @@ struct Shop {
 
 impl Shop {
     fn start(specs: Vec<Spec>) -> Self {
-        let names: Vec<String> = specs.iter().map(|spec| spec.name.clone()).collect();
-        let mut cluster = Cluster::formed(specs, &[]);
-        cluster.ok(&["config", "set", "postgresql.max_prepared_transactions=5"]);
-        cluster.stop("m1");
-        cluster.run("m1");
-        cluster.primary_is("m1");
-        names[1..].iter().for_each(|name| cluster.join(name));
+        let policy = ["postgresql.max_prepared_transactions=5"];
         // A single member has a permanent warning.
-        if names.len() > 1 {
-            cluster.until_healthy();
-        }
+        let cluster = if specs.len() > 1 {
+            Cluster::start(specs, &policy)
+        } else {
+            Cluster::formed(specs, &policy)
+        };
         cluster.add_repository();
         let scratch = cluster.shared_dir("scratch").to_str().unwrap().to_owned();
         let shop = Self { cluster, scratch };
@@ -43,7 +39,7 @@ impl Shop {
     }
 
     fn sql_in(&self, database: &str, statement: &str) -> String {
-        let primary = self.cluster.last_change()["primary"].as_str().unwrap().to_owned();
+        let primary = self.cluster.until_primary();
         let encoded: String = database.bytes().map(|byte| format!("%{byte:02x}")).collect();
         let dsn = format!(
             "{}&client_encoding=UTF8&dbname={encoded}",

@@ -99,14 +99,9 @@ fn cascading_standby_warns_of_the_slots_that_it_lacks() {
 
 /// A cluster whose slot `feed` has a consumer that connects through `m2`.
 fn with_consumer(third: Spec) -> (Cluster, Reader) {
-    let mut cluster = Cluster::formed(vec![data("m1"), data("m2"), third], &[]);
-    cluster.ok(&["config", "set", "postgresql.wal_level=logical"]);
-    cluster.ok(&["restart", "m1"]);
+    let cluster =
+        Cluster::start(vec![data("m1"), data("m2"), third], &["postgresql.wal_level=logical"]);
     let direct = cluster.member("m1").direct();
-    cluster.until_sql("m1", "show wal_level", "logical");
-    cluster.join("m2");
-    cluster.join("m3");
-    cluster.until_healthy();
     // PostgreSQL 17 and later synchronize slots themselves.
     let version = query(&direct, "show server_version_num").unwrap();
     let by_itself = version.parse::<u32>().unwrap() >= 170_000;

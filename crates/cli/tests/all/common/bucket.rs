@@ -1,7 +1,7 @@
 //! A repository on a local S3 server.
 
-use crate::common::cluster::Cluster;
-use sempre_test_support::s3::Server;
+use crate::common::{cluster::Cluster, text};
+use sempre_test_support::s3::{Behaviour, Server};
 use std::{fs, time::Instant};
 use tokio::runtime::Runtime;
 
@@ -13,18 +13,41 @@ pub struct Bucket {
 impl Bucket {
     /// Starts the server, and creates the repository `main` on it.
     pub fn init(cluster: &Cluster) -> Self {
-        let path = |name: &str| cluster.folder.path().join(name);
+        Self::init_with(cluster, Behaviour::default())
+    }
+
+    /// Like `init`, with a server that has this behavior from its start.
+    pub fn init_with(cluster: &Cluster, behaviour: Behaviour) -> Self {
+        let bucket = Self::start(cluster);
+        bucket.server.behave(behaviour);
+        let (code, _, err) = bucket.try_init(cluster, "TOPSECRET");
+        assert_eq!(code, 0, "{err}");
+        bucket
+    }
+
+    /// Starts only the server.
+    pub fn start(cluster: &Cluster) -> Self {
         let runtime = Runtime::new().unwrap();
-        let server = runtime.block_on(Server::start_tls(&path("s3"))).unwrap();
-        let (config, ca, keys) = (server.config(), path("s3-ca.pem"), path("s3-credentials"));
+        let server =
+            runtime.block_on(Server::start_tls(&cluster.folder.path().join("s3"))).unwrap();
+        Self { server, _runtime: runtime }
+    }
+
+    /// Runs `backup init main` with this secret key.
+    pub fn try_init(&self, cluster: &Cluster, secret: &str) -> (i32, String, String) {
+        let [ca, keys] =
+            ["s3-ca.pem", "s3-credentials"].map(|name| cluster.folder.path().join(name));
+        let config = self.server.config();
         fs::write(&ca, config.ca_pem.unwrap()).unwrap();
-        let lines = "[default]\naws_access_key_id = me\naws_secret_access_key = TOPSECRET\n";
-        fs::write(&keys, lines).unwrap();
+        fs::write(
+            &keys,
+            format!("[default]\naws_access_key_id = me\naws_secret_access_key = {secret}\n"),
+        )
+        .unwrap();
         let endpoint = config.endpoint.unwrap();
         let init = ["backup", "init", "main", "--s3", "bucket/here", "--s3-endpoint", &endpoint];
-        let files = ["--s3-credentials", keys.to_str().unwrap(), "--s3-ca", ca.to_str().unwrap()];
-        cluster.ok(&[&init[..], &files[..]].concat());
-        Self { server, _runtime: runtime }
+        let files = ["--s3-credentials", text(&keys), "--s3-ca", text(&ca)];
+        cluster.at(&cluster.running(), &[&init[..], &files[..]].concat())
     }
 
     /// Takes two backups, and checks that the bucket has the manifest of each.

@@ -2,8 +2,8 @@
 //! test process uses its own addresses in 127.0.0.0/8.
 
 use super::{
-    base_port, http_get, processes_below, psql, sempre, sempre_at, timers::patient_options, told,
-    until,
+    base_port, http_get_within, processes_below, psql, sempre, sempre_at, timers::patient_options,
+    told, until,
 };
 use nix::{
     sys::signal::{Signal, kill},
@@ -348,7 +348,7 @@ impl Cluster {
     }
 
     /// A member whose agent is running.
-    fn running(&self) -> String {
+    pub fn running(&self) -> String {
         self.members.iter().find(|m| m.agent.is_some()).unwrap().spec.name.clone()
     }
 
@@ -372,7 +372,10 @@ impl Cluster {
     /// The status as this member reports it.
     pub fn status_at(&self, name: &str) -> Option<Value> {
         // A request costs far less than a process. The command also knows TLS and the other members.
-        if let Some(body) = http_get(&self.member(name).rest(), "/v1/status") {
+        // A suspended agent accepts the connection, but does not answer.
+        if let Some(body) =
+            http_get_within(Duration::from_secs(1), &self.member(name).rest(), "/v1/status")
+        {
             return serde_json::from_str(&body).ok();
         }
         let (code, out, _) = self.at(name, &["status", "--json"]);

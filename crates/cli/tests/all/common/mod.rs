@@ -113,9 +113,12 @@ pub fn text(path: &Path) -> &str {
 
 /// The body of a successful response to a GET request without TLS.
 pub fn http_get(address: &str, path: &str) -> Option<String> {
+    http_get_within(sempre_test_support::PATIENCE, address, path)
+}
+
+fn http_get_within(limit: Duration, address: &str, path: &str) -> Option<String> {
     let mut stream = TcpStream::connect(address).ok()?;
-    // A suspended agent accepts the connection, but does not answer.
-    stream.set_read_timeout(Some(Duration::from_secs(1))).ok()?;
+    stream.set_read_timeout(Some(limit)).ok()?;
     stream.write_all(format!("GET {path} HTTP/1.0\r\n\r\n").as_bytes()).ok()?;
     let response = io::read_to_string(stream).ok()?;
     let (head, body) = response.split_once("\r\n\r\n")?;

@@ -8,12 +8,19 @@ use std::{
     thread::JoinHandle,
     time::Duration,
 };
-use tokio_postgres::NoTls;
+use tokio_postgres::{Client, NoTls};
 
 /// The delay between two rows.
 const PAUSE: Duration = Duration::from_millis(10);
 /// The application reconnects after this time without a response. It outlasts a failover.
 const TIMEOUT: Duration = Duration::from_secs(20);
+
+/// Opens a session, whose connection runs as a task of the current runtime.
+pub async fn connect(dsn: &str) -> Client {
+    let (client, connection) = tokio_postgres::connect(dsn, NoTls).await.unwrap();
+    tokio::spawn(connection);
+    client
+}
 
 #[derive(Default)]
 struct Shared {

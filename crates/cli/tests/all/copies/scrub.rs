@@ -1,7 +1,7 @@
 //! `sempre scrub`, and what a member remembers of damage and of its scrub.
 
 use crate::common::cluster::{Cluster, data};
-use sempre_model::{Condition, FeatureLevel};
+use sempre_model::Condition;
 use serde_json::Value;
 use std::{fs, os::unix::fs::FileExt, process::Stdio};
 
@@ -54,7 +54,7 @@ mod smoke {
 #[test]
 fn scrub_resumes_after_the_agent_is_killed() {
     let mut cluster = Cluster::start(["m1", "m2", "m3"].map(data).into(), &[]);
-    cluster.until_field("/feature_level", FeatureLevel::SUPPORTED.0);
+    cluster.until_newest_level();
     cluster.ok(&["config", "set", "scrub_max_bytes_per_s=128kB"]);
     let mut command = cluster.member("m1").command();
     let waiting = command.args(["--json", "scrub", "m2"]).stdout(Stdio::piped()).spawn().unwrap();

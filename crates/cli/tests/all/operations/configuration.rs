@@ -27,9 +27,7 @@ pub fn show(cluster: &Cluster, member: &str, name: &str) -> Option<String> {
 }
 
 pub fn until_shown(cluster: &Cluster, member: &str, name: &str, value: &str) {
-    cluster.until(&format!("{name} is {value} on {member}"), |cluster| {
-        (show(cluster, member, name)? == value).then_some(())
-    });
+    cluster.until_sql(member, &format!("show {name}"), value);
 }
 
 fn changes_that_the_server_rejects_are_refused(cluster: &Cluster) {

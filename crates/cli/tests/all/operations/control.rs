@@ -20,16 +20,7 @@ use std::process::Stdio;
 
 /// A cluster whose servers have all started with these settings.
 fn start(members: &[&str], settings: &[&str]) -> Cluster {
-    let mut cluster = Cluster::formed(members.iter().map(|name| data(name)).collect(), &[]);
-    cluster.ok(&[&["config", "set"], settings].concat());
-    cluster.stop(members[0]);
-    cluster.run(members[0]);
-    cluster.primary_is(members[0]);
-    for name in &members[1..] {
-        cluster.join(name);
-    }
-    cluster.until_healthy();
-    cluster
+    Cluster::start(members.iter().map(|name| data(name)).collect(), settings)
 }
 
 fn primary(cluster: &Cluster) -> String {

@@ -36,9 +36,7 @@ fn rest(cluster: &Cluster, method: &str, path: &str, body: &Value) -> Value {
 }
 
 fn wait_for_work_mem(cluster: &Cluster, value: &str) {
-    cluster.until(&format!("work_mem is {value}"), |cluster| {
-        (cluster.sql("m1", "show work_mem") == value).then_some(())
-    });
+    cluster.until_sql("m1", "show work_mem", value);
 }
 
 fn patroni_documents_configure_the_server(cluster: &Cluster) {

@@ -1,7 +1,10 @@
 //! Rolling restarts under routed clients that tolerate no error.
 
 use crate::{
-    common::cluster::{Cluster, data, witness},
+    common::{
+        cluster::{Cluster, data, witness},
+        writer::connect,
+    },
     operations::configuration::show,
 };
 use serde_json::{Value, json};
@@ -10,7 +13,6 @@ use std::{
     sync::atomic::{AtomicBool, Ordering},
     time::Duration,
 };
-use tokio_postgres::NoTls;
 
 /// The routers of a busy machine need more than the default to learn of a restart.
 const DRAIN: &str = "drain_timeout_ms=3s";
@@ -19,8 +21,7 @@ const DRAIN: &str = "drain_timeout_ms=3s";
 fn roll(cluster: &Cluster, flags: &[&str]) -> Value {
     let (address, stop) = (cluster.member("m1").read_write(), AtomicBool::new(false));
     let write = async {
-        let (client, connection) = tokio_postgres::connect(&address, NoTls).await.unwrap();
-        tokio::spawn(connection);
+        let client = connect(&address).await;
         let last = client.query_one("select coalesce(max(id), 0) from w", &[]).await.unwrap();
         let mut rows = vec![last.get::<_, i64>(0)];
         while !stop.load(Ordering::Relaxed) {
@@ -99,8 +100,7 @@ fn rolling_restart_runs_replaced_binaries_when_no_standby_may_be_promoted() {
     // A session of the read-only port leaves each server between two transactions.
     let (address, stop) = (cluster.member("m1").read_only(), AtomicBool::new(false));
     let read = async {
-        let (client, connection) = tokio_postgres::connect(&address, NoTls).await.unwrap();
-        tokio::spawn(connection);
+        let client = connect(&address).await;
         while !stop.load(Ordering::Relaxed) {
             for statement in ["begin", "select pg_sleep(0.02)", "commit"] {
                 client.batch_execute(statement).await.unwrap();

@@ -5,7 +5,7 @@ use crate::common::{
     cluster::{Cluster, data, dsn, query, signal, witness},
     conditions::warning,
     program, route, sempre, until,
-    writer::Writer,
+    writer::{Writer, connect},
 };
 use nix::{sys::signal::Signal, unistd::Pid};
 use sempre_model::Condition;
@@ -26,9 +26,7 @@ struct Session(Runtime, tokio_postgres::Client);
 impl Session {
     fn open(dsn: &str) -> Self {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-        let connect = tokio_postgres::connect(dsn, tokio_postgres::NoTls);
-        let (client, connection) = runtime.block_on(connect).unwrap();
-        runtime.spawn(connection);
+        let client = runtime.block_on(connect(dsn));
         Self(runtime, client)
     }
 

@@ -4,10 +4,10 @@ use crate::{
     common::{
         base_port,
         cluster::{Cluster, data, dsn, query},
-        psql, route, until,
+        http_get, psql, route, until,
         writer::Writer,
     },
-    routing::measured::{metrics, of_pool},
+    routing::measured::of_pool,
 };
 use std::{
     io::{BufRead, BufReader, Write},
@@ -112,7 +112,7 @@ mod smoke {
         );
 
         // The same statistics as metrics, with the names that a member uses.
-        let page = metrics(&shown).unwrap();
+        let page = http_get(&shown, "/metrics").unwrap();
         let of = |name: &str, port: &str| of_pool(&page, name, port).expect(&page);
         assert!(of("pgbouncer_stats_queries_pooled_total", "read_write") >= 3.0);
         assert!(of("pgbouncer_stats_queries_pooled_total", "read_only") >= 1.0);

@@ -4,8 +4,8 @@ use crate::common::{
     base_port,
     cluster::{Cluster, data, dsn, query},
     route, until,
+    writer::connect,
 };
-use tokio_postgres::NoTls;
 
 #[test]
 fn every_kind_of_router_keeps_a_key_across_a_crash() {
@@ -23,8 +23,7 @@ fn every_kind_of_router_keeps_a_key_across_a_crash() {
     let (runtime, mut clients) = (tokio::runtime::Runtime::new().unwrap(), Vec::new());
     for address in [second.read_write(), third.read_write(), standalone] {
         clients.push(runtime.block_on(async {
-            let (client, connection) = tokio_postgres::connect(&address, NoTls).await.unwrap();
-            tokio::spawn(connection);
+            let client = connect(&address).await;
             client.batch_execute("begin").await.unwrap();
             client.query_one("insert into t default values returning id", &[]).await.unwrap();
             client

@@ -3,6 +3,7 @@
 use crate::common::{
     cluster::{Cluster, data, query},
     until,
+    writer::connect,
 };
 use std::{
     collections::BTreeSet,
@@ -46,8 +47,7 @@ async fn listen(address: &str, received: Arc<Mutex<Received>>) -> tokio_postgres
 
 /// Sends notifications until `stop` is set, and returns those that were acknowledged.
 async fn send(name: &'static str, address: String, stop: Arc<AtomicBool>) -> Vec<String> {
-    let (client, connection) = tokio_postgres::connect(&address, NoTls).await.unwrap();
-    tokio::spawn(connection);
+    let client = connect(&address).await;
     let mut sent = Vec::new();
     let mut pace = tokio::time::interval(Duration::from_millis(10));
     while !stop.load(Relaxed) {

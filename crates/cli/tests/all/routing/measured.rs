@@ -2,21 +2,8 @@
 
 use crate::common::{
     cluster::{Cluster, data, query},
-    until,
+    http_get, until,
 };
-use std::{
-    io::{Read, Write},
-    net::TcpStream,
-};
-
-/// The metrics page.
-pub fn metrics(rest: &str) -> Option<String> {
-    let mut stream = TcpStream::connect(rest).ok()?;
-    stream.write_all(b"GET /metrics HTTP/1.1\r\nhost: x\r\nconnection: close\r\n\r\n").ok()?;
-    let mut page = String::new();
-    stream.read_to_string(&mut page).ok()?;
-    Some(page)
-}
 
 /// One metric of one pool.
 pub fn of_pool(page: &str, name: &str, port: &str) -> Option<f64> {
@@ -35,7 +22,7 @@ fn pools_of_each_port_show_in_the_metrics() {
     until("a standby takes readers", || query(&m1.read_only(), "select 1").ok());
 
     let page = until("clients have left", || {
-        let page = metrics(&m1.rest())?;
+        let page = http_get(&m1.rest(), "/metrics")?;
         let left =
             of_pool(&page, "pgbouncer_pools_client_active_connections", "read_write")? == 0.0;
         left.then_some(page)

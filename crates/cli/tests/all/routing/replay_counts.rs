@@ -1,13 +1,15 @@
 //! The counts of replayed and failed transactions in the history, the console and the metrics.
 
 mod smoke {
-    use crate::common::cluster::{Cluster, data, query, witness};
+    use crate::common::{
+        cluster::{Cluster, data, query, witness},
+        writer::connect,
+    };
     use serde_json::json;
-    use tokio_postgres::{Client, NoTls, error::SqlState};
+    use tokio_postgres::{Client, error::SqlState};
 
     async fn begin(address: &str) -> Client {
-        let (client, connection) = tokio_postgres::connect(address, NoTls).await.unwrap();
-        tokio::spawn(connection);
+        let client = connect(address).await;
         client.batch_execute("begin").await.unwrap();
         client
     }

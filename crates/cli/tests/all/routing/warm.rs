@@ -4,8 +4,9 @@ use crate::common::{
     base_port,
     cluster::{Cluster, data, dsn, query},
     until,
+    writer::connect,
 };
-use tokio_postgres::{Client, NoTls};
+use tokio_postgres::Client;
 
 /// Whether the session's backend is newer than the WAL writer, which starts only at promotion.
 const SINCE_PROMOTION: &str = "select backend_start > (select backend_start from pg_stat_activity \
@@ -16,8 +17,7 @@ const SESSIONS: usize = 10;
 async fn sessions(address: &str) -> Vec<Client> {
     let mut clients = Vec::new();
     for number in 0..SESSIONS {
-        let (client, connection) = tokio_postgres::connect(address, NoTls).await.unwrap();
-        tokio::spawn(connection);
+        let client = connect(address).await;
         client.batch_execute(&format!("set work_mem = '{}MB'", 5 + number)).await.unwrap();
         clients.push(client);
     }

@@ -5,7 +5,7 @@ use crate::{
         cluster::{Cluster, data, dsn, query},
         site::SiteRouter,
         until,
-        writer::Writer,
+        writer::{Writer, connect},
     },
     sites::{two_sites, until_equal},
 };
@@ -13,7 +13,6 @@ use std::sync::{
     Arc,
     atomic::{AtomicBool, AtomicI64, Ordering},
 };
-use tokio_postgres::NoTls;
 
 /// One session that inserts rows until it is stopped. Any error fails the test.
 struct Session {
@@ -28,8 +27,7 @@ impl Session {
         let (stop, next) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicI64::new(first)));
         let (stopped, row) = (stop.clone(), next.clone());
         let write = async move {
-            let (client, connection) = tokio_postgres::connect(&dsn, NoTls).await.unwrap();
-            tokio::spawn(connection);
+            let client = connect(&dsn).await;
             client.batch_execute("set work_mem = '7MB'").await.unwrap();
             let insert = client.prepare("insert into w values ($1)").await.unwrap();
             while !stopped.load(Ordering::Relaxed) {

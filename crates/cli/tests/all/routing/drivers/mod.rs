@@ -8,7 +8,7 @@ mod sqlx;
 use crate::common::{
     cluster::{Cluster, data},
     demo::Demo,
-    program, psql, told, until,
+    program, psql, succeeds, until,
 };
 use std::{
     env,
@@ -65,12 +65,6 @@ impl Drop for Driver {
 /// Where scripts/drivers.sh installs them.
 fn drivers() -> PathBuf {
     env::var_os("SEMPRE_DRIVERS").map_or_else(|| "/var/tmp/sempre-drivers".into(), PathBuf::from)
-}
-
-fn succeeds(command: &mut Command) -> String {
-    let (code, out, err) = told(command.stdin(Stdio::null()).output().unwrap());
-    assert_eq!(code, 0, "{command:?}: {err}");
-    out
 }
 
 fn ask(dsn: &str, statement: &str) -> String {
