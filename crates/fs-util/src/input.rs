@@ -38,6 +38,13 @@ pub fn read_input_no_follow(path: &Path) -> io::Result<String> {
     }
 }
 
+/// Like [`read_input`], for standard input.
+pub fn read_standard_input() -> io::Result<String> {
+    let mut bytes = Vec::new();
+    io::stdin().take(INPUT_MAX_BYTES + 1).read_to_end(&mut bytes)?;
+    decode(within_limit(bytes)?)
+}
+
 fn read_limited(path: &Path, flags: OFlags, timeout: Duration) -> io::Result<Vec<u8>> {
     let deadline = Instant::now() + timeout;
     // Without NONBLOCK, opening a FIFO waits for a writer indefinitely.
@@ -61,7 +68,11 @@ fn read_limited(path: &Path, flags: OFlags, timeout: Duration) -> io::Result<Vec
     if !has_writer && bytes.is_empty() {
         return Err(timed_out("no program opened the pipe for writing", WRITER_TIMEOUT));
     }
-    if limited.limit() == 0 {
+    within_limit(bytes)
+}
+
+fn within_limit(bytes: Vec<u8>) -> io::Result<Vec<u8>> {
+    if bytes.len() as u64 > INPUT_MAX_BYTES {
         let why = format!("the file is larger than the limit of {} MiB", INPUT_MAX_BYTES >> 20);
         return Err(io::Error::new(ErrorKind::FileTooLarge, why));
     }
@@ -86,14 +97,9 @@ fn timed_out(what: &str, limit: Duration) -> io::Error {
 
 /// Windows programs write a byte order mark, and PowerShell's `>` writes UTF-16.
 fn decode(bytes: Vec<u8>) -> io::Result<String> {
-    let utf16 = |unit: fn([u8; 2]) -> u16| {
-        let (pairs, rest) = bytes.as_chunks();
-        let units: Vec<u16> = pairs.iter().copied().map(unit).collect();
-        String::from_utf16(&units).ok().filter(|_| rest.is_empty())
-    };
     let text = match bytes.as_slice() {
-        [0xff, 0xfe, ..] => utf16(u16::from_le_bytes),
-        [0xfe, 0xff, ..] => utf16(u16::from_be_bytes),
+        [0xff, 0xfe, ..] => String::from_utf16le(&bytes).ok(),
+        [0xfe, 0xff, ..] => String::from_utf16be(&bytes).ok(),
         _ => String::from_utf8(bytes).ok(),
     };
     let text =

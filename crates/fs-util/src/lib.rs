@@ -16,6 +16,7 @@ mod held;
 mod input;
 mod log;
 mod memory;
+pub mod mounts;
 pub mod old_data;
 mod progress;
 mod space;
@@ -24,7 +25,9 @@ mod write;
 
 pub use direct::{DirectBuffer, DirectFile};
 pub use held::Held;
-pub use input::{INPUT_MAX_BYTES, read_full, read_input, read_input_no_follow};
+pub use input::{
+    INPUT_MAX_BYTES, read_full, read_input, read_input_no_follow, read_standard_input,
+};
 pub use log::{log_tail, rotate_log};
 pub use memory::{available_memory_bytes, total_memory_bytes};
 pub use progress::{makes_progress, while_progressing};

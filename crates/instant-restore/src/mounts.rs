@@ -7,9 +7,9 @@ use crate::{
     shared::Shared,
 };
 use fuser::{Config, Session, SessionACL};
-use sempre_fs_util::fuse;
+use sempre_fs_util::{fuse, mounts};
 use std::{
-    fs, io,
+    io,
     path::{Path, PathBuf},
     sync::{
         Arc,
@@ -98,16 +98,6 @@ pub fn detach_below(dir: &Path) -> Result<()> {
 }
 
 fn mount_points() -> Result<Vec<PathBuf>> {
-    let list = Path::new("/proc/self/mountinfo");
-    let mounts = fs::read_to_string(list).map_err(Error::io("read", list))?;
-    // "36 35 98:0 /root /mount/point options - type source options"
-    let ours = mounts.lines().filter(|line| line.contains(&format!(" {SOURCE} ")));
-    Ok(ours.filter_map(|line| line.split(' ').nth(4)).map(|at| unescaped(at).into()).collect())
-}
-
-/// Decodes the octal escapes of `mountinfo`.
-fn unescaped(word: &str) -> String {
-    [("\\040", " "), ("\\011", "\t"), ("\\012", "\n"), ("\\134", "\\")]
-        .iter()
-        .fold(word.to_owned(), |word, (octal, plain)| word.replace(octal, plain))
+    let table = mounts::table().map_err(Error::io("read", Path::new(mounts::TABLE)))?;
+    Ok(table.into_iter().filter(|it| it.source == Path::new(SOURCE)).map(|it| it.point).collect())
 }

@@ -1,5 +1,6 @@
 //! Finds out whether a repository would be lost together with this machine.
 
+use sempre_fs_util::mounts::{self, Mount};
 use sempre_model::backup::StoreAt;
 use std::{
     fs,
@@ -22,7 +23,7 @@ pub fn is_on_this_machine(at: &StoreAt, advertised: &[String]) -> bool {
     let is_own_address = |host: &str| is_own_address(host, advertised);
     match at {
         StoreAt::Folder(dir) => {
-            let mounts = fs::read_to_string("/proc/self/mounts").unwrap_or_default();
+            let mounts = mounts::table().unwrap_or_default();
             is_stored_here(&mounts, &dir.canonicalize().unwrap_or(dir.clone()), advertised)
         }
         StoreAt::S3(bucket) => {
@@ -50,16 +51,11 @@ fn is_own_address(host: &str, advertised: &[String]) -> bool {
     })
 }
 
-fn is_stored_here(mounts: &str, dir: &Path, advertised: &[String]) -> bool {
-    let above = mounts.lines().filter_map(|line| match Vec::from_iter(line.split(' '))[..] {
-        [_, point, kind, options, ..] if dir.starts_with(point.replace("\\040", " ")) => {
-            Some((point, kind, options))
-        }
-        _ => None,
-    });
-    above.max_by_key(|(point, ..)| point.len()).is_none_or(|(_, kind, options)| {
-        let mut servers = options.split(',').filter_map(|option| option.strip_prefix("addr="));
-        !SHARED.iter().any(|shared| kind.starts_with(shared))
+fn is_stored_here(mounts: &[Mount], dir: &Path, advertised: &[String]) -> bool {
+    let above = mounts.iter().filter(|mount| dir.starts_with(&mount.point));
+    above.max_by_key(|mount| mount.point.as_os_str().len()).is_none_or(|mount| {
+        let mut servers = mount.options.split(',').filter_map(|it| it.strip_prefix("addr="));
+        !SHARED.iter().any(|shared| mount.kind.starts_with(shared))
             || servers.any(|it| is_own_address(it, advertised))
     })
 }
@@ -68,22 +64,28 @@ fn is_stored_here(mounts: &str, dir: &Path, advertised: &[String]) -> bool {
 mod tests {
     use super::*;
 
+    fn table(text: &str) -> Vec<Mount> {
+        text.lines().map(|line| Mount::parse(line.trim().as_bytes()).unwrap()).collect()
+    }
+
     #[test]
     fn advertised_address_is_on_this_machine() {
-        let mounts = "nas:/backup /mnt nfs4 rw,addr=192.0.2.1 0 0\n";
-        assert!(is_stored_here(mounts, Path::new("/mnt/db"), &["192.0.2.1".into()]));
+        let mounts = table("2 1 0:40 / /mnt rw - nfs4 nas:/backup rw,addr=192.0.2.1");
+        assert!(is_stored_here(&mounts, Path::new("/mnt/db"), &["192.0.2.1".into()]));
     }
 
     #[test]
     fn only_a_mount_from_another_machine_is_elsewhere() {
-        let mounts = "/dev/vda / ext4 rw 0 0\n\
-            systemd-1 /mnt/my\\040nas autofs rw 0 0\n\
-            nas:/backup /mnt/my\\040nas nfs4 rw,hard 0 0\n\
-            localhost:/srv /mnt/own nfs4 rw,addr=127.0.0.1 0 0\n";
+        let mounts = table(
+            r"1 0 8:1 / / rw - ext4 /dev/vda rw
+            2 1 0:39 / /mnt/my\040nas rw - autofs systemd-1 rw
+            3 2 0:40 / /mnt/my\040nas rw - nfs4 nas:/backup rw,hard
+            4 1 0:41 / /mnt/own rw - nfs4 localhost:/srv rw,addr=127.0.0.1",
+        );
         for (dir, is_here) in
             [("/mnt/my nas/db", false), ("/mnt/my nas2", true), ("/mnt/own/db", true)]
         {
-            assert_eq!(is_stored_here(mounts, Path::new(dir), &[]), is_here, "{dir}");
+            assert_eq!(is_stored_here(&mounts, Path::new(dir), &[]), is_here, "{dir}");
         }
     }
 }

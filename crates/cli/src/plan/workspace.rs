@@ -3,6 +3,7 @@
 
 use crate::backup::undo::scratch::{is_marked, until_nearly_full};
 use nix::unistd::Uid;
+use sempre_fs_util::mounts;
 use sempre_plan::{Failure, say};
 use std::{
     fs::{self, DirBuilder, File, Permissions},
@@ -73,10 +74,8 @@ fn remove(dir: &Path) {
 /// Makes restored read-only directories writable, and refuses a tree in which a command has left a
 /// mount, whose files are not copies.
 fn unlock_tree(dir: &Path) -> io::Result<()> {
-    let mounts = fs::read_to_string("/proc/self/mounts")?;
-    let points = mounts.lines().filter_map(|line| line.split(' ').nth(1));
-    let mut points = points.map(|point| point.replace("\\040", " "));
-    if let Some(point) = points.find(|point| Path::new(point).starts_with(dir)) {
+    if let Some(mount) = mounts::table()?.iter().find(|mount| mount.point.starts_with(dir)) {
+        let point = mount.point.display();
         return Err(io::Error::other(format!("{point} is a mount point; unmount it")));
     }
     let mut pending = Vec::from_iter((!Uid::effective().is_root()).then(|| dir.to_owned()));

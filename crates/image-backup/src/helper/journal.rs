@@ -2,15 +2,13 @@
 //! undo it. The process that is responsible for a journal holds a lock on it.
 
 use super::log;
-use crate::{
-    Error, Result,
-    mounts::{self, Mount},
-};
+use crate::{Error, Result, mounts};
 use nix::libc;
 use rustix::{
     ioctl::{Opcode, opcode},
     process::{Pid, Signal, kill_process_group},
 };
+use sempre_fs_util::mounts::Mount;
 use serde::{Deserialize, Serialize};
 use std::{
     fs::{self, DirBuilder, File},

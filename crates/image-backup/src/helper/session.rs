@@ -10,6 +10,7 @@ use rustix::net::{
     self, RecvFlags, SendAncillaryBuffer, SendAncillaryMessage, SendFlags,
     sockopt::{Timeout, set_socket_timeout},
 };
+use sempre_fs_util::mounts::Mount;
 use sempre_member::config::Device;
 use serde::Serialize;
 use std::{
@@ -182,7 +183,7 @@ fn freeze(
 
 /// A path, the mounts below it, and the symbolic links in its first three levels, such as those of
 /// `pg_wal` and of tablespaces.
-pub(super) fn with_parts(path: &Path, table: &[mounts::Mount]) -> Vec<PathBuf> {
+pub(super) fn with_parts(path: &Path, table: &[Mount]) -> Vec<PathBuf> {
     let resolved = fs::canonicalize(path).unwrap_or_else(|_| path.to_owned());
     let below = table.iter().map(|mount| &mount.point).filter(|point| point.starts_with(&resolved));
     let mut parts: Vec<PathBuf> = [&resolved].into_iter().chain(below).cloned().collect();

@@ -4,14 +4,14 @@ mod scope;
 mod snapshot;
 
 use super::{HelperSettings, confined::Confined, journal::Journal, session::with_parts};
-use crate::{
-    Error, Result,
-    mounts::{self, Mount},
-};
+use crate::{Error, Result, mounts};
 use scope::{Reason, Scope};
 use sempre_bare_metal::{FileSystem, System, image};
 use sempre_file_backup::access::{Inspected, Names, Report};
-use sempre_fs_util::LOST_AND_FOUND;
+use sempre_fs_util::{
+    LOST_AND_FOUND,
+    mounts::{Mount, unescape},
+};
 use sempre_member::Inherited;
 use std::{
     collections::BTreeMap,
@@ -260,9 +260,8 @@ fn has_only(dir: &Path, allowed: &[PathBuf]) -> bool {
 /// The swap files with their sizes.
 fn swap_files() -> Vec<(PathBuf, u64)> {
     let text = fs::read_to_string("/proc/swaps").unwrap_or_default();
-    let paths = text
-        .lines()
-        .filter_map(|line| Some(mounts::unescape(line.split_whitespace().next()?.as_bytes())));
+    let paths =
+        text.lines().filter_map(|line| Some(unescape(line.split_whitespace().next()?.as_bytes())));
     paths
         .filter_map(|path| {
             fs::metadata(&path).ok().filter(|it| it.is_file()).map(|it| (path, it.len()))

@@ -1,6 +1,6 @@
 //! Decides which mounts belong to the backup of a system. This module does no I/O.
 
-use crate::mounts::Mount;
+use sempre_fs_util::mounts::Mount;
 use std::path::{Path, PathBuf};
 
 /// The types of read-only images, which are not recreated from files.
@@ -85,8 +85,7 @@ pub(super) fn divide(
             false => !it.is_subvolume,
         };
         let is_bound = local.iter().filter(|other| precedes(other)).any(|other| {
-            other
-                .name_of(it.file_system, &it.root)
+            name_in(other, it.file_system, &it.root)
                 .is_some_and(|path| is_read(&path, &|holder| holder == *other))
         });
         let is_loop = image(it).is_some_and(|file| is_read(&file, &|holder| holder != it));
@@ -119,19 +118,17 @@ pub(super) fn aliases(table: &[Mount], path: &Path) -> Vec<PathBuf> {
     let others = table.iter().filter(|it| it.file_system == holder.file_system);
     others
         .filter_map(|it| {
-            it.name_of(it.file_system, &inside)
+            name_in(it, it.file_system, &inside)
                 .or(it.root.starts_with(&inside).then(|| it.point.clone()))
         })
         .collect()
 }
 
-impl Mount {
-    /// The path under which this mount shows a directory of a file system.
-    fn name_of(&self, file_system: u64, directory: &Path) -> Option<PathBuf> {
-        let rest =
-            directory.strip_prefix(&self.root).ok().filter(|_| self.file_system == file_system)?;
-        Some(self.point.iter().chain(rest).collect())
-    }
+/// The path under which a mount shows a directory of a file system.
+fn name_in(mount: &Mount, file_system: u64, directory: &Path) -> Option<PathBuf> {
+    let rest =
+        directory.strip_prefix(&mount.root).ok().filter(|_| mount.file_system == file_system)?;
+    Some(mount.point.iter().chain(rest).collect())
 }
 
 #[cfg(test)]

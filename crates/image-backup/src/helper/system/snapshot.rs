@@ -1,11 +1,9 @@
 //! Snapshots of the file systems of a system, with btrfs or LVM.
 
 use super::super::journal::{self, Journal};
-use crate::{
-    Error, Result,
-    mounts::{self, Mount},
-};
+use crate::{Error, Result, mounts};
 use sempre_bare_metal::{is_installed, output};
+use sempre_fs_util::mounts::Mount;
 use std::{
     fs,
     os::unix::fs::MetadataExt,
