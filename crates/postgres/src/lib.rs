@@ -35,6 +35,7 @@ pub use repair::saved_config::{ISOLATION_FILE, SavedConfiguration, write_rules};
 pub use repair::wal_disk::{check_wal_disk, clear_wal_disk};
 pub use replication::archiver::ArchiveBacklog;
 pub use replication::logical::{LogicalSlot, Xid};
+pub use replication::page_header::WalPageHeader;
 pub use replication::protocol::{Identified, Replication, Streamed};
 pub use replication::records::{TablespaceCreation, WalPages, WalRecord};
 pub use replication::replay::{APPLY_DELAY, ReplayState, ReplayWait};

@@ -3,6 +3,7 @@
 pub(crate) mod archiver;
 pub(crate) mod fence;
 pub(crate) mod logical;
+pub(crate) mod page_header;
 pub(crate) mod protocol;
 pub(crate) mod records;
 pub(crate) mod replay;

@@ -7,7 +7,7 @@ use super::wal::{Reader, Record, u32_at};
 use crate::{Result, pages::page_lsn, set_page_checksum};
 use sempre_backup::{Backup, Block, EntryContent, Fetcher, Repository};
 use sempre_model::Lsn;
-use sempre_postgres::ControlData;
+use sempre_postgres::{ControlData, WalPageHeader};
 use tokio::runtime::Handle;
 
 /// Resource managers.
@@ -131,9 +131,8 @@ impl PageTrace {
 
     /// The size of the header at a position, which is 0 within a page.
     fn header_bytes(&self, at: u64) -> u64 {
-        match (at % self.segment_bytes, at % self.wal_page_bytes) {
-            (0, _) => 40,
-            (_, 0) => 24,
+        match at % self.wal_page_bytes {
+            0 => WalPageHeader::bytes_at(at, self.segment_bytes),
             _ => 0,
         }
     }

@@ -3,6 +3,7 @@
 //! The repository authenticates its contents, so checksums are not verified here.
 
 use sempre_model::Lsn;
+use sempre_postgres::WalPageHeader;
 
 /// The size of a page of WAL or of a relation.
 pub(super) const PAGE_BYTES: usize = 8192;
@@ -64,8 +65,7 @@ impl Reader {
     /// Passes each record that ends in `segment` to `visit`. The segment may be incomplete. A record
     /// that is too large is passed without content.
     pub fn read(&mut self, start: Lsn, segment: &[u8], visit: &mut impl FnMut(Lsn, &[u8])) {
-        let stated = u32_at(segment, 36).filter(|n| n.is_power_of_two() && *n >= 1024);
-        let page_bytes = stated.map_or(PAGE_BYTES, |n| n as usize);
+        let page_bytes = WalPageHeader::page_bytes(segment) as usize;
         for (number, page) in segment.chunks(page_bytes).enumerate() {
             let address = start.0 + (number * page_bytes) as u64;
             if self.page(address, page, visit).is_none() {
@@ -86,10 +86,9 @@ impl Reader {
         page: &[u8],
         visit: &mut impl FnMut(Lsn, &[u8]),
     ) -> Option<()> {
-        let flags = u16_at(page, 2)?;
-        Fields(page.get(8..)?).u64().filter(|stated| *stated == address)?;
-        let mut at = if flags & 2 != 0 { 40 } else { 24 };
-        let continued = if flags & 1 != 0 { u32_at(page, 16)? as usize } else { 0 };
+        let header = WalPageHeader::parse(page, address)?;
+        let (mut at, continued) =
+            (header.bytes() as usize, header.continued().unwrap_or(0) as usize);
         if continued != self.missing {
             // The record began before the search, or a crash left the previous one incomplete.
             self.missing = 0;

@@ -3,8 +3,9 @@
 //! The repository authenticates its contents, so checksums are not verified here. The layout of these
 //! records is the same from PostgreSQL 14 to 19.
 
-use crate::replication::wal::{
-    FIRST_IS_CONTINUATION, LONG_HEADER, RECORD_CRC_AT, RECORD_HEADER, SHORT_HEADER, overwrite_flag,
+use crate::replication::{
+    page_header::{LONG_HEADER, WalPageHeader, overwrite_flag},
+    wal::{RECORD_CRC_AT, RECORD_HEADER},
 };
 use sempre_model::ids::Lsn;
 use std::{os::unix::ffi::OsStrExt, path::PathBuf};
@@ -17,7 +18,6 @@ const TRANSACTION_ENDS: [u8; 4] = [0x00, 0x20, 0x30, 0x40];
 const TABLESPACE_RECORD_MAX: u64 = 1100;
 /// PostgreSQL's epoch, 2000-01-01, in microseconds since 1970.
 const EPOCH_US: i64 = 946_684_800_000_000;
-const DEFAULT_PAGE_BYTES: u64 = 8192;
 
 /// Consecutive pages of WAL.
 pub struct WalPages {
@@ -51,17 +51,14 @@ pub struct TablespaceCreation {
 impl WalPages {
     /// The pages of the segment that begins at `start`.
     pub fn of_segment(start: Lsn, bytes: Vec<u8>) -> Self {
-        let stated = bytes.get(36..).and_then(|rest| rest.first_chunk().copied());
-        let stated = stated.map(|field| u64::from(u32::from_le_bytes(field)));
-        let valid = stated.filter(|n| n.is_power_of_two() && (1024..=65_536).contains(n));
-        let page_bytes = valid.unwrap_or(DEFAULT_PAGE_BYTES);
+        let page_bytes = WalPageHeader::page_bytes(&bytes);
         Self { start: start.0, segment_bytes: bytes.len() as u64, bytes, page_bytes }
     }
 
     /// Whether the first page has the magic number of a format that sempre does not know.
     pub fn has_unknown_format(&self) -> bool {
-        let magic = self.field(self.start).map_or(0, u16::from_le_bytes);
-        self.continued(self.start).is_some() && magic != 0 && overwrite_flag(magic).is_none()
+        self.header(self.start)
+            .is_some_and(|it| it.magic != 0 && overwrite_flag(it.magic).is_none())
     }
 
     /// Adds the last page of the previous segment.
@@ -162,8 +159,12 @@ impl WalPages {
         self.start + self.bytes.len() as u64
     }
 
+    fn header(&self, page: u64) -> Option<WalPageHeader> {
+        WalPageHeader::parse(self.bytes.get((page - self.start) as usize..)?, page)
+    }
+
     fn header_bytes(&self, page: u64) -> u64 {
-        if page.is_multiple_of(self.segment_bytes) { LONG_HEADER } else { SHORT_HEADER }
+        WalPageHeader::bytes_at(page, self.segment_bytes)
     }
 
     fn field<const N: usize>(&self, at: u64) -> Option<[u8; N]> {
@@ -172,10 +173,7 @@ impl WalPages {
 
     /// The bytes that remain of a record from earlier pages. None if the page was not written.
     fn continued(&self, page: u64) -> Option<u64> {
-        let is_written = u64::from_le_bytes(self.field(page + 8)?) == page;
-        let continues = u16::from_le_bytes(self.field(page + 2)?) & FIRST_IS_CONTINUATION != 0;
-        let remaining = u64::from(u32::from_le_bytes(self.field(page + 16)?));
-        is_written.then_some(if continues { remaining } else { 0 })
+        Some(self.header(page)?.continued().unwrap_or(0))
     }
 
     /// The position after `count` bytes of a record, with page headers skipped.
@@ -234,6 +232,7 @@ impl WalPages {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::replication::page_header::DEFAULT_PAGE_BYTES;
 
     const SEGMENT: u64 = 4 * DEFAULT_PAGE_BYTES;
 

@@ -8,6 +8,7 @@
 use crate::{
     ControlData, DataDir, Error, Instance, Result,
     replication::{
+        page_header::{SHORT_HEADER, WalPageHeader, overwrite_flag},
         timeline::{History, read_history},
         wal_end,
     },
@@ -19,12 +20,6 @@ use std::{
     path::{Path, PathBuf},
 };
 
-/// The size of a page header. The first page of a segment has the long header.
-pub(crate) const SHORT_HEADER: u64 = 24;
-pub(crate) const LONG_HEADER: u64 = 40;
-/// Page flags: the page continues a record, or has the long header.
-pub(crate) const FIRST_IS_CONTINUATION: u16 = 1;
-const LONG: u16 = 2;
 /// The size of a record header; `RECORD_CRC_AT` is the offset of its checksum.
 pub(crate) const RECORD_HEADER: usize = 24;
 pub(crate) const RECORD_CRC_AT: usize = 20;
@@ -33,16 +28,6 @@ const RECORD_MAX: u64 = 1 << 30;
 /// The resource manager and type of the record that switches to a new segment.
 const RMGR_XLOG: u8 = 0;
 const XLOG_SWITCH: u8 = 0x40;
-
-/// The flag of a page that overwrites the rest of an incomplete record. `None` if the page's magic
-/// number is not that of PostgreSQL 14 to 19.
-pub(crate) fn overwrite_flag(magic: u16) -> Option<u16> {
-    match magic {
-        0xD10D | 0xD110 | 0xD113 | 0xD116 | 0xD118 => Some(8),
-        0xD122 => Some(4),
-        _ => None,
-    }
-}
 
 /// The file name of a WAL segment.
 pub(crate) fn segment_name(timeline: Timeline, segment: u64, segment_bytes: u64) -> String {
@@ -61,13 +46,6 @@ pub(crate) struct WalReader {
     page: Vec<u8>,
     page_at: u64,
     magic: Option<u16>,
-}
-
-/// The header of a valid page.
-struct Page {
-    flags: u16,
-    header: u64,
-    remaining: u64,
 }
 
 enum Next {
@@ -149,7 +127,7 @@ impl WalReader {
     }
 
     /// Loads the page that starts at `at`, if its header is valid.
-    fn load(&mut self, at: u64) -> Option<Page> {
+    fn load(&mut self, at: u64) -> Option<WalPageHeader> {
         if self.page_at != at {
             self.page_at = u64::MAX;
             let offset = at % self.segment_bytes;
@@ -163,23 +141,16 @@ impl WalReader {
                 return None;
             }
         }
-        let page = &self.page;
-        let magic = u16::from_le_bytes(page[0..2].try_into().ok()?);
-        let flags = u16::from_le_bytes(page[2..4].try_into().ok()?);
-        let address = u64::from_le_bytes(page[8..16].try_into().ok()?);
-        let remaining = u32::from_le_bytes(page[16..20].try_into().ok()?);
-        let first = at.is_multiple_of(self.segment_bytes);
-        let right = magic >> 8 == 0xD1
-            && self.magic.is_none_or(|m| m == magic)
-            && address == at
-            && (flags & LONG != 0) == first;
-        if !right {
+        let page = WalPageHeader::parse(&self.page, at)?;
+        let is_valid = page.magic >> 8 == 0xD1
+            && self.magic.is_none_or(|magic| magic == page.magic)
+            && page.bytes() == WalPageHeader::bytes_at(at, self.segment_bytes);
+        if !is_valid {
             return None;
         }
-        self.magic = Some(magic);
+        self.magic = Some(page.magic);
         self.page_at = at;
-        let header = if first { LONG_HEADER } else { SHORT_HEADER };
-        Some(Page { flags, header, remaining: u64::from(remaining) })
+        Some(page)
     }
 
     /// The record that begins at `at` (or after the page header there).
@@ -188,10 +159,10 @@ impl WalReader {
         let Some(page) = self.load(page_start) else { return Next::End };
         let mut start = at;
         if at == page_start {
-            if page.flags & FIRST_IS_CONTINUATION != 0 {
+            if page.continued().is_some() {
                 return Next::End;
             }
-            start += page.header;
+            start += page.bytes();
         }
         let mut offset = (start - page_start) as usize;
         let Some(length) = self.page.get(offset..).and_then(|rest| rest.first_chunk()) else {
@@ -218,13 +189,13 @@ impl WalReader {
             }
             page_start += self.block_bytes;
             let Some(page) = self.load(page_start) else { return Next::End };
-            if self.magic.and_then(overwrite_flag).is_some_and(|flag| page.flags & flag != 0) {
+            if page.overwrites() {
                 return Next::Abandoned { page: page_start };
             }
-            if page.flags & FIRST_IS_CONTINUATION == 0 || page.remaining != length - taken {
+            if page.continued() != Some(length - taken) {
                 return Next::End;
             }
-            offset = page.header as usize;
+            offset = page.bytes() as usize;
         }
         crc = crc32c::crc32c_append(crc, &header[..RECORD_CRC_AT]);
         let field = |from: usize| u32::from_le_bytes([0, 1, 2, 3].map(|i| header[from + i]));
@@ -282,9 +253,9 @@ pub(crate) fn has_page(
     let last = end.0.saturating_sub(if end.0.is_multiple_of(bytes) { bytes } else { 1 });
     let file = wal_dir.join(segment_name(timeline, last / bytes, bytes));
     let page = last % bytes / block * block;
-    let mut address = [0u8; 8];
-    File::open(file).and_then(|file| file.read_exact_at(&mut address, page + 8)).is_ok()
-        && u64::from_le_bytes(address) == last - last % block
+    let mut header = [0; SHORT_HEADER as usize];
+    File::open(file).and_then(|file| file.read_exact_at(&mut header, page)).is_ok()
+        && WalPageHeader::parse(&header, last - last % block).is_some()
 }
 
 impl Instance {
@@ -343,6 +314,7 @@ impl Instance {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::replication::page_header::{LONG, LONG_HEADER};
     use proptest::{collection::vec, prelude::*};
 
     #[test]
