@@ -3,14 +3,13 @@
 //! The *body* of a transaction is the log's format description event and the transaction's events.
 //! After the four magic bytes, a body is therefore a valid binary log.
 
-use crate::{
-    event::{self, Begin, CHECKSUM_BYTES, HEADER_BYTES, Header},
-    server::query,
-    state::{Gtid, State},
-};
+use crate::{server::query, state::State};
 use bytes::{BufMut, Bytes, BytesMut};
 use sempre_backup_jobs::{Error, Result};
 use sempre_mysql::{Flavour, Packets, Session, Set, quoted};
+use sempre_wire::my::binlog::{
+    self, Begin, CHECKSUM_BYTES, Gtid, HEADER_BYTES, Header, Query, kind,
+};
 use std::time::Duration;
 use tokio::time::{Instant, timeout, timeout_at};
 
@@ -197,17 +196,17 @@ impl Dump {
         event[..HEADER_BYTES].copy_from_slice(&head);
         self.packets.read(&mut event[HEADER_BYTES..]).await.map_err(Error::engine)?;
         match header.kind {
-            event::FORMAT => {
-                let normalized = event::normalize_format(&mut event);
+            kind::FORMAT => {
+                let normalized = binlog::normalize_format(&mut event);
                 self.has_checksums =
                     normalized.ok_or_else(|| malformed("its format is invalid or unknown"))?;
                 self.format = event;
             }
-            kind if event::HEARTBEATS.contains(&kind) => {
+            other if kind::HEARTBEATS.contains(&other) => {
                 (self.ready, self.heartbeat) = (Some(Item::Heartbeat), event);
             }
-            kind if event::OF_LOGS.contains(&kind) => {}
-            event::INCIDENT if self.open.is_none() => self.incident = event,
+            other if kind::OF_LOGS.contains(&other) => {}
+            kind::INCIDENT if self.open.is_none() => self.incident = event,
             _ => {
                 let ends_transaction = self.follow(header, &event)?;
                 let bytes = header.length.max(HEADER_BYTES);
@@ -248,20 +247,21 @@ impl Dump {
             return Ok(open.length >= length);
         }
         Ok(match header.kind {
-            event::XID => {
-                open.fingerprint = event::xid(event).unwrap_or_default();
+            kind::XID => {
+                open.fingerprint = binlog::xid(event).unwrap_or_default();
                 true
             }
-            event::QUERY | event::COMPRESSED_QUERY => {
+            kind::QUERY | kind::COMPRESSED_QUERY => {
                 let end = event.len() - if self.has_checksums { CHECKSUM_BYTES } else { 0 };
-                let statement = event::statement(&event[..end]);
-                let (duration, text) = statement.ok_or_else(|| malformed("invalid query event"))?;
+                let query = Query::parse(&event[..end]);
+                let Query { seconds, statement: text, .. } =
+                    query.map_err(|_| malformed("invalid query event"))?;
                 // The high bit tells it from an XID.
-                open.fingerprint = 1 << 63 | u64::from(event::crc32(0, text));
-                open.duration = if open.begin.is_standalone { duration } else { 0 };
+                open.fingerprint = 1 << 63 | u64::from(binlog::crc32(0, text));
+                open.duration = if open.begin.is_standalone { seconds } else { 0 };
                 open.begin.is_standalone || text == b"COMMIT" || text == b"ROLLBACK"
             }
-            kind => kind == event::XA_PREPARE,
+            other => other == kind::XA_PREPARE,
         })
     }
 
@@ -273,11 +273,11 @@ impl Dump {
         }
         rest.bytes -= part.len();
         if self.has_checksums {
-            rest.crc = event::crc32(rest.crc, part);
+            rest.crc = binlog::crc32(rest.crc, part);
         }
         if rest.bytes > 0 {
             self.rest = Some(rest);
-        } else if self.has_checksums && rest.crc != event::CRC_OF_INTACT_EVENT {
+        } else if self.has_checksums && rest.crc != binlog::CRC_OF_INTACT_EVENT {
             let gtid = self.open.as_ref().map(|open| open.begin.gtid.to_string());
             return Err(Error::Refused(format!(
                 "transaction {} has a wrong checksum in the primary's binary log. Run `sempre switchover`, so that another member's log is archived",

@@ -8,11 +8,12 @@
 use crate::{
     dump::{Dump, Transaction},
     server::{MysqlServer, query},
-    state::{Gtid, State},
+    state::State,
 };
 use sempre_backup_jobs::{Error, Result};
 use sempre_model::{MemberId, Timeline};
 use sempre_mysql::{Session, gtid::DOMAIN};
+use sempre_wire::my::binlog::Gtid;
 
 /// The state after a transaction.
 pub(crate) fn state(last: &State, group: &str, fingerprint: Option<u64>) -> String {

@@ -3,7 +3,7 @@
 //! | module | purpose |
 //! |---|---|
 //! | `engine`, `server` | the [`BackupEngine`](sempre_backup_jobs::BackupEngine), and its connections |
-//! | `event`, `state` | binary log events, and sets of transactions (pure) |
+//! | `state` | sets of transactions (pure) |
 //! | `dump`, `source`, `galera` | reading the primary's binary log |
 //! | `stopped`, `reused` | the end of a stopped server's log, and GTIDs that were used twice |
 //! | `base`, `xbstream`, `clone`, `staging` | base backups |
@@ -20,7 +20,6 @@ mod clone;
 mod definitions;
 mod dump;
 mod engine;
-mod event;
 mod galera;
 mod key_rotation;
 mod keyring;

@@ -5,7 +5,7 @@
 
 use crate::server::query;
 use sempre_backup_jobs::{Error, Result};
-use sempre_mysql::Session;
+use sempre_mysql::{Session, identifier};
 
 /// The database and the name of each marked table, without InnoDB's encoding and partition suffix.
 const EXTERNAL: &str = "SELECT DISTINCT \
@@ -22,8 +22,7 @@ const LOCK_WAIT_TIMEOUT: u16 = 1205;
 pub(crate) async fn relocate(session: &mut Session) -> Result<Vec<String>> {
     let mut locked = Vec::new();
     for row in query(session, EXTERNAL).await?.rows {
-        let quote = |name: String| format!("`{}`", name.replace('`', "``"));
-        let table = row.into_iter().flatten().map(quote).collect::<Vec<_>>().join(".");
+        let table = Vec::from_iter(row.iter().flatten().map(|name| identifier(name))).join(".");
         let copy = format!("{SETTINGS} ALTER TABLE {table} FORCE, ALGORITHM = COPY");
         match session.query(&copy).await {
             Ok(_) => {}

@@ -5,7 +5,6 @@
 
 use crate::{
     definitions::{Definitions, Statement},
-    event::{self, Begin, HEADER_BYTES, Header},
     plugins::install_missing,
     private::LOG,
     server::query,
@@ -15,6 +14,7 @@ use crate::{
 use sempre_backup_jobs::{Error, Result};
 use sempre_backup_log::{Piece, Replay};
 use sempre_mysql::{Flavour, Session, quoted};
+use sempre_wire::my::binlog::{self, Begin, Header, kind};
 use std::{
     fs::{self, File},
     io::{self, BufWriter, Write},
@@ -236,7 +236,7 @@ impl RelayLog {
         let failed = |error| Error::io("write", path)(error);
         let file = BufWriter::with_capacity(256 << 10, File::create(path).map_err(failed)?);
         let mut log = Self { file, bytes: 0, format: Vec::new(), sequence: 0 };
-        log.add(event::MAGIC).map_err(failed)?;
+        log.add(&binlog::MAGIC).map_err(failed)?;
         // Whether the current transaction is written is known once its head is complete.
         let (mut head, mut is_written, mut end) = (Vec::new(), None, None);
         while let Some(piece) = replay.next().await? {
@@ -282,7 +282,7 @@ impl RelayLog {
             let is_first = std::mem::replace(&mut self.format, format.to_vec()).is_empty();
             self.add(format)?;
             if is_first && begin.length.is_some() {
-                self.add(&event::no_previous_gtids(format))?;
+                self.add(&binlog::no_previous_gtids(format))?;
             }
         }
         self.add(events)
@@ -296,9 +296,9 @@ impl RelayLog {
 
 /// The length of a body's format event, and the content of its GTID event.
 fn split_head(head: &[u8]) -> Result<(usize, Begin)> {
-    let header = |at: usize| Some(Header::parse(head.get(at..)?.first_chunk::<HEADER_BYTES>()?));
-    let format = header(0).filter(|header| header.kind == event::FORMAT).map_or(0, |it| it.length);
-    if header(format).is_some_and(|header| header.kind == event::INCIDENT) {
+    let header = |at: usize| Header::first(head.get(at..)?);
+    let format = header(0).filter(|header| header.kind == kind::FORMAT).map_or(0, |it| it.length);
+    if header(format).is_some_and(|header| header.kind == kind::INCIDENT) {
         return Err(Error::Refused(
             "the primary has logged an incident, so its binary log lacks a change. Choose an earlier target, or a later backup".into(),
         ));

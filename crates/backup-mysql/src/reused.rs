@@ -5,11 +5,12 @@
 
 use crate::{
     dump::{Dump, Item, Transaction},
-    state::{Gtid, State},
+    state::State,
 };
 use sempre_backup_jobs::{Error, Result, unix_ms};
 use sempre_backup_log::Commit;
 use sempre_mysql::Session;
+use sempre_wire::my::binlog::Gtid;
 use std::time::Duration;
 use tokio::time::Instant;
 

@@ -1,4 +1,4 @@
-//! GTIDs, and the sets of transactions that a [`Commit::state`](sempre_backup_log::Commit)
+//! The sets of transactions that a [`Commit::state`](sempre_backup_log::Commit)
 //! describes. The module is pure.
 //!
 //! | servers | state |
@@ -13,25 +13,8 @@ use sempre_mysql::{
     Set,
     gtid::{DOMAIN, position},
 };
+use sempre_wire::my::binlog::Gtid;
 use std::{collections::BTreeMap, fmt};
-
-/// The ID of a transaction.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Gtid {
-    /// Domain, server ID and sequence number.
-    Mariadb(u32, u32, u64),
-    /// The server's UUID, with `:TAG` if there is a tag, and the number.
-    Mysql(String, u64),
-}
-
-impl fmt::Display for Gtid {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Gtid::Mariadb(domain, server, number) => write!(f, "{domain}-{server}-{number}"),
-            Gtid::Mysql(server, number) => write!(f, "{server}:{number}"),
-        }
-    }
-}
 
 /// A set of transactions. Only the field of its flavour is used.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -1,21 +1,15 @@
 //! Reads the transactions of a stopped server from its binary logs.
 
-use crate::{
-    event::{self, Begin, HEADER_BYTES, Header, MAGIC},
-    state::{Gtid, State},
-};
+use crate::state::State;
 use sempre_backup_jobs::{Error, Result};
-use sempre_mysql::{Flavour, History, Instance, check_event_type};
+use sempre_mysql::{Flavour, History, Instance};
+use sempre_wire::my::binlog::{self, Begin, Gtid, HEADER_BYTES, Header, MAGIC, kind};
 use std::{
     fs::File,
     io::{self, BufReader, ErrorKind, Read, Seek, SeekFrom},
     path::PathBuf,
 };
 
-/// MySQL begins a transaction with this event if `gtid_mode` is off.
-const ANONYMOUS_GTID: u8 = 34;
-/// MariaDB encrypts the events after this one.
-const START_ENCRYPTION: u8 = 164;
 /// No GTID event is longer.
 const GTID_BYTES_MAX: usize = 4 << 10;
 
@@ -71,22 +65,22 @@ fn read_log(file: impl Read + Seek, visit: &mut impl FnMut(Option<Gtid>)) -> io:
         log.read_exact(&mut head)?;
         let header = Header::parse(&head);
         let Some(rest) = header.length.checked_sub(HEADER_BYTES) else { return Ok(()) };
-        if let Err(unknown) = check_event_type(&head) {
+        if let Err(unknown) = header.check_kind() {
             // A crash can leave arbitrary bytes, whose length hardly ever fits the file.
             let end = log.stream_position()? + rest as u64;
             return if end > log.seek(SeekFrom::End(0))? { Ok(()) } else { Err(unknown) };
         }
         match header.kind {
-            START_ENCRYPTION => return encrypted(),
-            event::MARIADB_GTID | event::MYSQL_GTID | ANONYMOUS_GTID | event::TAGGED_GTID
+            kind::START_ENCRYPTION => return encrypted(),
+            kind::MARIADB_GTID | kind::MYSQL_GTID | kind::ANONYMOUS_GTID | kind::TAGGED_GTID
                 if rest < GTID_BYTES_MAX =>
             {
                 let mut event = head.to_vec();
                 event.resize(header.length, 0);
                 log.read_exact(&mut event[HEADER_BYTES..])?;
                 let begin = Begin::parse(&event);
-                let is_intact = || event::crc32(0, &event) == event::CRC_OF_INTACT_EVENT;
-                if begin.is_none() && header.kind != ANONYMOUS_GTID && is_intact() {
+                let is_intact = || binlog::crc32(0, &event) == binlog::CRC_OF_INTACT_EVENT;
+                if begin.is_none() && header.kind != kind::ANONYMOUS_GTID && is_intact() {
                     return Err(io::Error::other("a GTID event has an unknown format"));
                 }
                 visit(begin.map(|begin| begin.gtid));
@@ -102,7 +96,7 @@ mod tests {
 
     #[test]
     fn unknown_event_is_refused_but_a_torn_end_is_not() {
-        let read = |end: &[u8]| read_log(io::Cursor::new([MAGIC, end].concat()), &mut |_| {});
+        let read = |end: &[u8]| read_log(io::Cursor::new([&MAGIC[..], end].concat()), &mut |_| {});
         let mut event = [0; 30];
         (event[4], event[9]) = (99, 30);
         assert_eq!(read(&event).unwrap_err().kind(), ErrorKind::InvalidData);

@@ -9,11 +9,11 @@ use crate::{
     omissions::tables,
     server::query,
     state::State,
-    undo::{self, qualified},
+    undo,
 };
 use sempre_backup_jobs::{Error, Result};
 use sempre_backup_log::Replay;
-use sempre_mysql::{Flavour, Session, quoted};
+use sempre_mysql::{Flavour, Session, qualified, quoted};
 use std::{
     collections::BTreeSet,
     fs::File,

@@ -16,7 +16,7 @@ use sempre_engine::compare::{
     Damaged, DataObject, DataReader, ObjectKind, Plan, Read, Reading, Watchdog,
 };
 use sempre_model::{Engine, Topology};
-use sempre_mysql::{ADMIN, Error, Flavour, Session, quoted};
+use sempre_mysql::{ADMIN, Error, Flavour, Session, qualified, quoted};
 use serde_json::Value;
 use std::path::PathBuf;
 use std::sync::{
@@ -140,12 +140,8 @@ impl Drop for Reader {
     }
 }
 
-fn identifier(name: &str) -> String {
-    format!("`{}`", name.replace('`', "``"))
-}
-
 fn table_name(object: &DataObject) -> String {
-    format!("{}.{}", identifier(&object.database), identifier(&object.table))
+    qualified(&object.database, &object.table)
 }
 
 #[async_trait]

@@ -5,6 +5,8 @@ use sempre_engine::member_settings::Parameters;
 use sempre_model::ndb::PARAMETER_PREFIX;
 use sempre_mysql::Session;
 
+pub use sempre_mysql::{identifier, qualified};
+
 /// The options that sempre sets, beyond those that it manages for every MySQL server.
 pub const MANAGED: [&str; 11] = [
     "default_storage_engine",
@@ -73,11 +75,6 @@ pub fn parameters(mut all: Parameters) -> Parameters {
     all
 }
 
-/// Quotes an identifier.
-pub fn identifier(name: &str) -> String {
-    format!("`{}`", name.replace('`', "``"))
-}
-
 /// Selects a name from `ndbinfo`, whose columns declare UTF-8 text as Latin-1.
 pub fn utf8(column: &str) -> String {
     format!("CONVERT(CAST({column} AS BINARY) USING utf8mb4) COLLATE utf8mb4_bin")
@@ -103,9 +100,4 @@ pub async fn ndb_tables(session: &mut Session) -> Result<Vec<[String; 2]>> {
         ),
     )
     .await
-}
-
-/// The quoted name of an object with its schema.
-pub fn qualified(schema: &str, name: &str) -> String {
-    format!("{}.{}", identifier(schema), identifier(name))
 }

@@ -11,7 +11,7 @@ pub use watch::GroupWatch;
 pub(crate) use watch::{GroupStatus, Stall};
 
 use crate::{Flavour, Instance, Result, Session};
-use sempre_model::Generation;
+use sempre_model::{Generation, host_port};
 use std::collections::BTreeMap;
 
 /// The lock timeout for making a server read-only, in seconds. That change waits for running
@@ -36,19 +36,12 @@ pub struct Peer {
 impl Peer {
     /// The address with a port at this offset from the agent's port.
     pub(crate) fn at_port_offset(&self, distance: u16) -> String {
-        with(&self.host, self.agent_port.saturating_add(distance))
+        host_port::join(&self.host, self.agent_port.saturating_add(distance))
     }
 
     /// The address of the database.
     pub(crate) fn database(&self) -> String {
-        with(&self.host, self.port)
-    }
-}
-
-fn with(host: &str, port: u16) -> String {
-    match host.contains(':') {
-        true => format!("[{host}]:{port}"),
-        false => format!("{host}:{port}"),
+        host_port::join(&self.host, self.port)
     }
 }
 

@@ -123,8 +123,7 @@ impl QueryAccounts {
 #[async_trait::async_trait]
 impl Accounts for QueryAccounts {
     async fn accounts(&self, user: &[u8]) -> Result<Vec<Account>, String> {
-        let hex: String = user.iter().map(|byte| format!("{byte:02X}")).collect();
-        let text = format!("{QUERY}{hex}' USING utf8mb4)");
+        let text = format!("{QUERY}{}' USING utf8mb4)", hex::encode_upper(user));
         let mut why = String::from("no server is available");
         let mut asked = Vec::new();
         // Read the table each time, because the primary may have changed.

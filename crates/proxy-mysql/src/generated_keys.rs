@@ -13,10 +13,10 @@
 use crate::{
     admission::of_table,
     digest::Digest,
-    internal_query::{QueryError, ascii, identifier, number, query, string},
+    internal_query::{QueryError, ascii, number, query, string},
     server_connection::Server,
 };
-use sempre_wire::my::text::PlainInsert;
+use sempre_wire::my::{quote::raw_identifier, text::PlainInsert};
 use std::{collections::BTreeMap, time::Duration};
 use tokio::time::{Instant, sleep};
 
@@ -94,7 +94,8 @@ impl Keys {
             (Some(_), _) => None,
         });
         let filter = format!(" WHERE `Table`={}", string("utf8mb4", &insert.table.1));
-        let show = [&b"SHOW OPEN TABLES FROM "[..], &identifier(database)[..], filter.as_bytes()];
+        let show =
+            [&b"SHOW OPEN TABLES FROM "[..], &raw_identifier(database)[..], filter.as_bytes()];
         let users = query(show.concat());
         Ok(value.filter(|value| *value != 0).map(|value| Forced { value, users }))
     }

@@ -81,17 +81,9 @@ pub(crate) fn query(text: impl AsRef<[u8]>) -> Vec<u8> {
     [&[command::QUERY], text.as_ref()].concat()
 }
 
-/// An identifier in backticks.
-pub(crate) fn identifier(name: &[u8]) -> Vec<u8> {
-    let parts: Vec<_> = name.split(|byte| *byte == b'`').collect();
-    [b"`", &parts.join(&b"``"[..])[..], b"`"].concat()
-}
-
 /// A string literal that means the same in every SQL mode and character set.
 pub(crate) fn string(charset: &str, bytes: &[u8]) -> String {
-    let digits = bytes.iter().flat_map(|byte| [byte >> 4, byte & 15]);
-    let hex: String = digits.filter_map(|digit| char::from_digit(digit.into(), 16)).collect();
-    format!("_{charset} X'{hex}'")
+    format!("_{charset} X'{}'", hex::encode(bytes))
 }
 
 /// ASCII text from a result, whose character set may be UTF-16 or UTF-32.

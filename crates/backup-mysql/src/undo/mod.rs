@@ -6,7 +6,6 @@ mod sql;
 
 pub(crate) use extract::extract;
 pub(crate) use find::{Definition, STATEMENT_MAX, definition_in, find_destructive, spread};
-pub(crate) use sql::qualified;
 
 /// The start of the name of a table or database that a restore is still loading.
 const STAGING_PREFIX: &str = "sempre_restoring_";

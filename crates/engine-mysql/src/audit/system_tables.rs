@@ -3,7 +3,7 @@
 use anyhow::Result;
 use sempre_engine::short_list;
 use sempre_model::{Condition, MemberId, Warning};
-use sempre_mysql::{Error, Flavour, Session};
+use sempre_mysql::{Error, Flavour, Session, identifier};
 use std::time::{Duration, Instant};
 
 /// The pause between two checks. Each takes a query for every table.
@@ -45,7 +45,7 @@ async fn check(me: &MemberId, session: &mut Session) -> Result<Option<Warning>, 
     let tables = session.query("SHOW FULL TABLES FROM mysql WHERE Table_type <> 'VIEW'").await?;
     let (mut damaged, mut cause) = (Vec::new(), None);
     for name in tables.rows.into_iter().filter_map(|row| row.into_iter().next().flatten()) {
-        let read = format!("SELECT 1 FROM mysql.`{}` LIMIT 1", name.replace('`', "``"));
+        let read = format!("SELECT 1 FROM mysql.{} LIMIT 1", identifier(&name));
         match session.query(&read).await {
             Err(error @ Error::Server { code, .. }) if DAMAGE.contains(&code) => {
                 damaged.push(format!("mysql.{name}"));

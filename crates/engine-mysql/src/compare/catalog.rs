@@ -1,9 +1,9 @@
 //! Reads definitions and accounts, without the parts that differ between equal servers.
 
-use super::{Reader, identifier, table_name};
+use super::{Reader, table_name};
 use anyhow::Result;
 use sempre_engine::compare::{DataObject, ObjectKind, Reading, Select};
-use sempre_mysql::{ACCOUNTS_WITH_UNDO, ADMIN, Flavour, quoted};
+use sempre_mysql::{ACCOUNTS_WITH_UNDO, ADMIN, Flavour, identifier, quoted};
 
 const SYSTEM_DATABASES: [&str; 4] = ["information_schema", "mysql", "performance_schema", "sys"];
 

@@ -1,9 +1,9 @@
 //! Plans and reads the key ranges of a table. A table without a usable key is one chunk.
 
-use super::{Reader, identifier, table_name};
+use super::{Reader, table_name};
 use anyhow::{Context, Result, ensure};
 use sempre_engine::compare::{DataObject, ITEMS_MAX, Plan, Select, number_list};
-use sempre_mysql::{Flavour, quoted};
+use sempre_mysql::{Flavour, identifier, quoted};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -187,9 +187,8 @@ impl Key {
     fn values(&self, name: &str) -> Result<Vec<(&str, String)>> {
         let mut values = Vec::new();
         for ((column, literal), hex) in self.0.iter().zip(name.split(',')) {
-            let byte = |at| u8::from_str_radix(hex.get(at..at + 2)?, 16).ok().map(char::from);
-            let text: Option<String> = (0..hex.len()).step_by(2).map(byte).collect();
-            let text = text.context("a key is not hexadecimal")?;
+            let bytes = hex::decode(hex).context("a key is not hexadecimal")?;
+            let text = String::from_iter(bytes.into_iter().map(char::from));
             let value = match literal {
                 Literal::Number if text.bytes().all(|b| b"-.0123456789".contains(&b)) => text,
                 Literal::Number | Literal::Quoted => quoted(&text),

@@ -3,7 +3,9 @@
 //! A session with `sql_log_bin = 0` leaves no trace in the history, so equal positions do not prove
 //! equal data. This check reads at most one row of a table; it does not compare contents.
 
-use crate::{Error, Flavour, Instance, Result, Session, quoted, server::disk::write_json};
+use crate::{
+    Error, Flavour, Instance, Result, Session, qualified, quoted, server::disk::write_json,
+};
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeSet, fmt};
 
@@ -175,8 +177,8 @@ impl Session {
 
     /// `None` if the table cannot be read, for example because of a lock.
     async fn has_rows(&mut self, table: &Table) -> Result<Option<bool>> {
-        let [schema, name] = [&table.schema, &table.name].map(|name| name.replace('`', "``"));
-        match self.query(&format!("SELECT 1 FROM `{schema}`.`{name}` LIMIT 1")).await {
+        let table = qualified(&table.schema, &table.name);
+        match self.query(&format!("SELECT 1 FROM {table} LIMIT 1")).await {
             Err(Error::Server { .. }) => Ok(None),
             found => Ok(Some(!found?.rows.is_empty())),
         }

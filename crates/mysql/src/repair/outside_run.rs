@@ -7,8 +7,8 @@
 use crate::{
     Instance,
     repair::reset::{created, file_name},
-    replication::events::{HEAD, MAGIC},
 };
+use sempre_wire::my::binlog::{self, MAGIC};
 use std::{
     fs::File,
     io::Read,
@@ -16,7 +16,7 @@ use std::{
 };
 
 /// The offset of the server's start time in a binary log. The time is zero after a rotation.
-const STARTED_AT: usize = MAGIC.len() + HEAD + 52;
+const STARTED_AT: usize = MAGIC.len() + binlog::STARTED_AT;
 
 /// A recorded history, and the binary logs after it.
 #[derive(Debug, Default)]

@@ -10,10 +10,10 @@ use crate::{
     gtid::DOMAIN,
     quoted,
     repair::outside_run::log_number,
-    replication::events::MAGIC,
     server::{disk::write_json, settings::CLOSED},
 };
 use nix::unistd::Pid;
+use sempre_wire::my::binlog::MAGIC;
 use serde::{Deserialize, Serialize};
 use std::{
     fs::{self, File},

@@ -80,11 +80,12 @@ fn scan(log: impl Read + Seek, is_known: impl Fn(u32, u32, u64) -> bool) -> io::
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::replication::events::{
-        ENCRYPTION, MAGIC, TRANSACTION,
-        samples::{log, numbered},
-    };
+    use crate::replication::events::samples::{log, numbered};
     use proptest::{collection::vec, prelude::*};
+    use sempre_wire::my::binlog::{
+        MAGIC,
+        kind::{MARIADB_GTID, START_ENCRYPTION},
+    };
     use std::fs;
 
     fn event(kind: u8, domain: u32, number: u64) -> Vec<u8> {
@@ -99,7 +100,7 @@ mod tests {
             fs::write(&path, log(events)).unwrap();
             path
         };
-        let (ours, other) = (|n| event(TRANSACTION, DOMAIN, n), |n| event(TRANSACTION, 5, n));
+        let (ours, other) = (|n| event(MARIADB_GTID, DOMAIN, n), |n| event(MARIADB_GTID, 5, n));
         let truncated = ours(9)[..30].to_vec();
         let logs = vec![
             write("1", &[event(15, 0, 0), ours(6), other(90), ours(7), other(91)]),
@@ -113,7 +114,7 @@ mod tests {
         assert_eq!(found(7), Some((logs.clone(), at(4))));
         assert_eq!(found(8), Some((logs[1..].to_vec(), at(3))));
         assert_eq!(logs_after(vec![write("4", &[other(1), ours(3)])], (3, 3)).unwrap(), None);
-        assert!(logs_after(vec![write("5", &[event(ENCRYPTION, 0, 0)])], (3, 3)).is_err());
+        assert!(logs_after(vec![write("5", &[event(START_ENCRYPTION, 0, 0)])], (3, 3)).is_err());
         // The server has since replicated from the primary of generation 3.
         assert_eq!(logs_after(logs.clone(), (2, 6)).unwrap(), None);
     }
@@ -122,7 +123,7 @@ mod tests {
         #[test]
         fn scan_of_any_log_stays_in_bounds(
             events in vec(prop_oneof![
-                (prop_oneof![Just(TRANSACTION), any::<u8>()], 0..3_u32, 0..9_u64)
+                (prop_oneof![Just(MARIADB_GTID), any::<u8>()], 0..3_u32, 0..9_u64)
                     .prop_map(|(kind, domain, number)| event(kind, domain, number)),
                 vec(any::<u8>(), 0..60),
             ], 0..9),

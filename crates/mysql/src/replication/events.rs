@@ -1,56 +1,13 @@
 //! Parses MariaDB's binary logs and relay logs far enough to find transaction boundaries.
 
+use sempre_wire::my::binlog::{
+    Begin, CHECKSUM_BYTES, Gtid, HEADER_BYTES, Header, MAGIC, VERSION, kind, unknown,
+};
 use std::io::{self, BufReader, Read, Seek, SeekFrom};
 
-/// The magic number that precedes the first event.
-pub(crate) const MAGIC: [u8; 4] = *b"\xfebin";
-/// The length of the event header, which holds the type, the originating server id, the length and
-/// the flags.
-pub(crate) const HEAD: usize = 19;
-/// The version of the log format, with which the body of a format event begins.
-const VERSION: [u8; 2] = [4, 0];
-const KIND_AT: usize = 4;
-const SERVER_AT: usize = 5;
-const LENGTH_AT: usize = 9;
-const FLAGS_AT: usize = 17;
 /// The number of body bytes that are read: the first bytes of a GTID event (sequence number,
 /// domain, flags), or the last bytes of a query event.
 const BODY_BYTES: usize = 13;
-/// The length of the optional checksum at the end of an event.
-const CHECKSUM: usize = 4;
-
-pub(crate) const STATEMENT: u8 = 2;
-pub(crate) const FORMAT: u8 = 15;
-/// The events that end a committed transaction and a prepared one (`XA PREPARE`).
-const ENDS: [u8; 2] = [16, 38];
-const INCIDENT: u8 = 26;
-pub(crate) const TRANSACTION: u8 = 162;
-pub(crate) const ENCRYPTION: u8 = 164;
-/// Stop, rotate, binlog checkpoint, GTID list and start-encryption events.
-const OF_LOGS: [u8; 5] = [3, 4, 161, 163, ENCRYPTION];
-/// Set on a start-encryption event that describes the primary's log. The relay log that holds the
-/// event need not be encrypted.
-const IGNORABLE: u8 = 0x80;
-/// The flag of a single-statement transaction, which has no closing event.
-const STANDALONE: u8 = 1;
-
-/// Refuses an event type that neither MySQL 9.7 nor MariaDB 12 writes, unless the event's header
-/// says that readers may ignore it. Such an event could begin or end a transaction.
-pub fn check_event_type(head: &[u8; HEAD]) -> io::Result<()> {
-    match head[KIND_AT] {
-        // Zero is what a crash can leave.
-        0..=42 | 160..=172 => Ok(()),
-        _ if head[FLAGS_AT] & IGNORABLE != 0 => Ok(()),
-        kind => Err(unknown(&format!("an event of type {kind}"))),
-    }
-}
-
-fn unknown(what: &str) -> io::Error {
-    let text = format!(
-        "the log has {what}, which sempre does not know; install a release of sempre that supports this server"
-    );
-    io::Error::new(io::ErrorKind::InvalidData, text)
-}
 
 /// The content of a GTID event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -117,38 +74,37 @@ impl<R: Read + Seek> Events<R> {
     /// Returns `None` at the end of the log, which may be a partly written event.
     pub(crate) fn read(&mut self) -> io::Result<Option<Event>> {
         let at = self.next;
-        if at + HEAD as u64 > self.length {
+        if at + HEADER_BYTES as u64 > self.length {
             return Ok(None);
         }
         self.go(at)?;
-        let head: [u8; HEAD] = self.bytes()?;
-        let word = |from: usize| u32::from_le_bytes([0, 1, 2, 3].map(|byte| head[from + byte]));
-        let length = word(LENGTH_AT) as usize;
-        let end = at + length as u64;
-        if length < HEAD || end > self.length {
+        let head = self.bytes()?;
+        let header = Header::parse(&head);
+        let end = at + header.length as u64;
+        if header.length < HEADER_BYTES || end > self.length {
             return Ok(None);
         }
-        check_event_type(&head)?;
-        let has_body = length >= HEAD + BODY_BYTES;
-        let kind = match head[KIND_AT] {
-            ENCRYPTION if head[FLAGS_AT] & IGNORABLE == 0 => {
+        header.check_kind()?;
+        let has_body = header.length >= HEADER_BYTES + BODY_BYTES;
+        let kind = match header.kind {
+            kind::START_ENCRYPTION if !header.is_ignorable => {
                 return Err(io::Error::other("the log is encrypted"));
             }
-            FORMAT => {
+            kind::FORMAT => {
                 if has_body && ![VERSION, [0; 2]].contains(&self.bytes::<2>()?) {
                     return Err(unknown("a new format version"));
                 }
                 Kind::Format
             }
-            INCIDENT => Kind::Incident,
-            TRANSACTION if has_body => Kind::Begins(self.transaction()?),
-            STATEMENT if has_body => self.statement(end)?,
-            kind if OF_LOGS.contains(&kind) => Kind::OfLog,
-            kind if ENDS.contains(&kind) => Kind::Ends,
+            kind::INCIDENT => Kind::Incident,
+            kind::MARIADB_GTID if has_body => Kind::Begins(self.transaction(&head)?),
+            kind::QUERY if has_body => self.statement(end)?,
+            kind::XID | kind::XA_PREPARE => Kind::Ends,
+            other if kind::OF_LOGS.contains(&other) => Kind::OfLog,
             _ => Kind::Part,
         };
         self.next = end;
-        Ok(Some(Event { kind, code: head[KIND_AT], server: word(SERVER_AT), at, end }))
+        Ok(Some(Event { kind, code: header.kind, server: header.server, at, end }))
     }
 
     /// Reads all bytes of an event.
@@ -160,13 +116,13 @@ impl<R: Read + Seek> Events<R> {
         Ok(bytes)
     }
 
-    fn transaction(&mut self) -> io::Result<Transaction> {
-        let [number @ .., a, b, c, d, flags] = self.bytes::<BODY_BYTES>()?;
-        Ok(Transaction {
-            domain: u32::from_le_bytes([a, b, c, d]),
-            number: u64::from_le_bytes(number),
-            is_standalone: flags & STANDALONE != 0,
-        })
+    fn transaction(&mut self, head: &[u8]) -> io::Result<Transaction> {
+        match Begin::parse(&[head, &self.bytes::<BODY_BYTES>()?].concat()) {
+            Some(Begin { gtid: Gtid::Mariadb(domain, _, number), is_standalone, .. }) => {
+                Ok(Transaction { domain, number, is_standalone })
+            }
+            _ => Err(unknown("a GTID event of a new format")),
+        }
     }
 
     /// A transaction that involves storage engines other than InnoDB ends with a statement.
@@ -175,7 +131,7 @@ impl<R: Read + Seek> Events<R> {
         let last: [u8; BODY_BYTES] = self.bytes()?;
         // The statement follows a null-terminated database name.
         let ends = |text: &[u8]| text.ends_with(b"\0COMMIT") || text.ends_with(b"\0ROLLBACK");
-        let is_end = ends(&last) || ends(&last[..BODY_BYTES - CHECKSUM]);
+        let is_end = ends(&last) || ends(&last[..BODY_BYTES - CHECKSUM_BYTES]);
         Ok(if is_end { Kind::Ends } else { Kind::Statement })
     }
 
@@ -200,12 +156,8 @@ pub(crate) mod samples {
 
     /// An event of the server with id 3.
     pub(crate) fn event(kind: u8, body: &[u8]) -> Vec<u8> {
-        let mut event = vec![0; HEAD];
-        event[KIND_AT] = kind;
-        event[SERVER_AT] = 3;
-        let length = (HEAD + body.len()) as u32;
-        event[LENGTH_AT..LENGTH_AT + 4].copy_from_slice(&length.to_le_bytes());
-        event.extend(body);
+        let mut event = sempre_wire::my::binlog::encode(kind, body);
+        event[5] = 3;
         event
     }
 
@@ -236,14 +188,16 @@ mod tests {
 
     #[test]
     fn unknown_formats_and_event_types_are_refused() {
-        let format = |version: u8| log(&[event(FORMAT, &[&[version][..], &[0; 60][..]].concat())]);
+        let format =
+            |version: u8| log(&[event(kind::FORMAT, &[&[version][..], &[0; 60][..]].concat())]);
         assert_eq!(first(format(4)).unwrap(), Some(Kind::Format));
         assert!(first(format(5)).is_err());
         assert!(first([&b"\xfdbin"[..], &[7; 60][..]].concat()).is_err());
         assert_eq!(first(vec![0; 60]).unwrap(), None);
         let mut new = event(99, &[0; 8]);
         assert!(first(log(&[new.clone()])).is_err());
-        new[FLAGS_AT] = IGNORABLE;
+        // The flag of an ignorable event.
+        new[17] = 0x80;
         assert_eq!(first(log(&[new])).unwrap(), Some(Kind::Part));
     }
 }

@@ -8,8 +8,9 @@
 
 use crate::{
     Error, Result,
-    replication::events::{Events, Kind, MAGIC, Transaction},
+    replication::events::{Events, Kind, Transaction},
 };
+use sempre_wire::my::binlog::MAGIC;
 use std::{
     collections::BTreeMap,
     fs::File,
@@ -168,18 +169,16 @@ impl Log {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::replication::events::{
-        ENCRYPTION, FORMAT, TRANSACTION,
-        samples::{event, log, numbered},
-    };
+    use crate::replication::events::samples::{event, log, numbered};
     use proptest::{collection::vec, prelude::*};
+    use sempre_wire::my::binlog::kind::{FORMAT, MARIADB_GTID, START_ENCRYPTION};
     use std::fs;
 
     const MUCH: u64 = 1 << 20;
     const ROWS: u8 = 23;
 
     fn begins(domain: u32, number: u64) -> Vec<u8> {
-        numbered(TRANSACTION, domain, number, false)
+        numbered(MARIADB_GTID, domain, number, false)
     }
 
     fn statement(text: &[u8]) -> Vec<u8> {
@@ -212,7 +211,7 @@ mod tests {
     fn complete_unapplied_transactions_are_copied_per_domain() {
         let (format, rows) = (|n| event(FORMAT, &[n; 9]), |n| event(ROWS, &[n; 40]));
         let list = event(163, &[0; 20]);
-        let alone = numbered(TRANSACTION, 0, 8, true);
+        let alone = numbered(MARIADB_GTID, 0, 8, true);
         let with_checksum = statement(b"COMMIT\x01\x02\x03\x04");
         let logs = [
             // The rest of an applied transaction.
@@ -255,7 +254,7 @@ mod tests {
         assert!(found(&[[whole(5), whole(8)].concat()]).is_err());
         let gap = found(&[whole(6), whole(8)]).unwrap_err();
         assert!(gap.to_string().contains("up to 6, but the relay logs continue with 8"), "{gap}");
-        let encrypted = found(&[whole(7), vec![event(ENCRYPTION, &[0; 17])]]).unwrap_err();
+        let encrypted = found(&[whole(7), vec![event(START_ENCRYPTION, &[0; 17])]]).unwrap_err();
         assert!(encrypted.to_string().contains("encrypted"), "{encrypted}");
         assert!(found(&[whole(7), vec![event(26, &[0; 2])]]).is_err());
     }

@@ -6,7 +6,9 @@
 //! definition that it was made of, identified by `LAST_ALTERED`. An event without a valid record
 //! stays disabled.
 
-use crate::{Error, Flavour, Result, Rows, Session, quoted, server::parameters::is_same};
+use crate::{
+    Error, Flavour, Result, Rows, Session, qualified, quoted, server::parameters::is_same,
+};
 use std::collections::BTreeMap;
 
 const TABLE: &str = "mysql.sempre_events";
@@ -87,8 +89,7 @@ impl EventPlan {
 }
 
 fn name((schema, event): &Key) -> String {
-    let identifier = |text: &str| format!("`{}`", text.replace('`', "``"));
-    format!("{}.{}", identifier(schema), identifier(event))
+    qualified(schema, event)
 }
 
 /// Whether the cluster's parameters switch the event scheduler on or off. None: they leave it off
@@ -174,9 +175,7 @@ impl Session {
         let alter = format!("ALTER DEFINER = {definer} EVENT {} {status}", name(&event.key));
         let character_set = quoted(&event.character_set);
         let encode = format!("SELECT HEX(CONVERT({} USING {character_set}))", quoted(&alter));
-        let hex = self.query(&encode).await?.value().to_owned();
-        let byte = |at: usize| u8::from_str_radix(hex.get(at..at + 2)?, 16).ok();
-        let encoded: Vec<u8> = (0..hex.len()).step_by(2).filter_map(byte).collect();
+        let encoded = hex::decode(self.query(&encode).await?.value()).unwrap_or_default();
         let collation = quoted(&event.collation);
         self.run([format!(
             "SET character_set_client = {character_set}, collation_connection = {collation}"

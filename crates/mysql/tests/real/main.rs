@@ -2,6 +2,7 @@
 
 mod acknowledging;
 mod administration;
+mod binary_log;
 mod cloning;
 mod galera;
 mod group_replication;

@@ -5,11 +5,12 @@
 
 use super::{Outcome, variables::Variables};
 use crate::{
-    internal_query::{QueryError, Reply, ascii, identifier, number, query},
+    internal_query::{QueryError, Reply, ascii, number, query},
     server_connection::Server,
 };
 use sempre_wire::my::{
     Analysis,
+    quote::raw_identifier,
     text::{Counts, Mark},
 };
 use std::collections::BTreeSet;
@@ -79,7 +80,7 @@ impl Objects {
                 Mark::TemporaryTable(named, name) if may_have_run => {
                     let current = outcome.databases.iter().map(Vec::as_slice).chain(database);
                     for database in named.as_deref().map_or(current.collect(), |name| vec![name]) {
-                        let name = [identifier(database), identifier(name)].join(&b'.');
+                        let name = [raw_identifier(database), raw_identifier(name)].join(&b'.');
                         self.tables.insert(name);
                     }
                 }

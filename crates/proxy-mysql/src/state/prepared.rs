@@ -2,11 +2,12 @@
 
 use super::{Outcome, user_variables::UserVariables};
 use crate::{
-    internal_query::{QueryError, identifier, query},
+    internal_query::{QueryError, query},
     server_connection::Server,
 };
 use sempre_wire::my::{
     Analysis, command,
+    quote::raw_identifier,
     text::{Effects, Mark, Source},
 };
 use std::{collections::BTreeMap, sync::Arc};
@@ -128,7 +129,7 @@ impl Prepared {
                 && let Some(variable) = variables.get(source)
                 && let Some(text) = &variable.bytes
             {
-                let from = identifier(source);
+                let from = raw_identifier(source);
                 let prepare = query([b"PREPARE `", &name[..], b"` FROM @", &from].concat());
                 *statement = Statement::new(context, vec![variable.assign(source), prepare], text);
             }

@@ -2,10 +2,10 @@
 
 use super::{Catalogs, Context, State, TRACK, variables::assignment};
 use crate::{
-    internal_query::{QueryError, ascii, identifier, query},
+    internal_query::{QueryError, ascii, query},
     server_connection::Server,
 };
-use sempre_wire::my::{Failure, command, text::Counts};
+use sempre_wire::my::{Failure, command, quote::raw_identifier, text::Counts};
 
 /// The settings under which the router's statements mean what they say. Names are in UTF-8.
 const NEUTRAL: &str = "SET SESSION character_set_client=utf8mb4,sql_mode=0";
@@ -56,7 +56,7 @@ impl State {
         if self.role != role {
             let role = match &self.role {
                 None => b"NONE".to_vec(),
-                Some(name) if server.is_mariadb => identifier(name),
+                Some(name) if server.is_mariadb => raw_identifier(name),
                 // MySQL returns a quoted list.
                 Some(list) => list.clone(),
             };

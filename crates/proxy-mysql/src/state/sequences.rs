@@ -5,10 +5,11 @@
 
 use crate::{
     Proxy,
-    internal_query::{QueryError, Value, identifier},
+    internal_query::{QueryError, Value},
     server_connection::{Greeted, Identity, Server},
 };
 use sempre_route::origin::Origin;
+use sempre_wire::my::quote::raw_identifier;
 use std::{collections::HashMap, sync::Arc, time::Duration};
 use tokio::{
     net::TcpStream,
@@ -140,7 +141,7 @@ async fn read(server: &mut Server, timeout_s: &str) -> Result<Arc<[Vec<u8>]>, Qu
          AND TABLE_TYPE='SEQUENCE' LIMIT 1000000"
     );
     let quoted = |row: Vec<Value>| {
-        row.iter().flatten().map(|part| identifier(part)).collect::<Vec<_>>().join(&b'.')
+        row.iter().flatten().map(|part| raw_identifier(part)).collect::<Vec<_>>().join(&b'.')
     };
     Ok(server.ask(list).await?.rows.into_iter().map(quoted).collect())
 }

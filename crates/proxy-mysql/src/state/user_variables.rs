@@ -5,10 +5,11 @@
 
 use super::{Outcome, variables::Variables};
 use crate::{
-    internal_query::{QueryError, Value, ascii, identifier, query, string},
+    internal_query::{QueryError, Value, ascii, query, string},
     server_connection::Server,
 };
 use sempre_wire::my::{
+    quote::raw_identifier,
     row::Kind,
     text::{Counts, Effects, VARIABLES_MAX},
 };
@@ -49,7 +50,7 @@ impl Variable {
             (Kind::Text, None) if matches!(charset.as_str(), "" | "binary") => "NULL".into(),
             (Kind::Text, None) => format!("CONVERT(NULL USING {charset}) COLLATE `{collation}`"),
         };
-        query([b"SET @", &identifier(name)[..], b"=", literal.as_bytes()].concat())
+        query([b"SET @", &raw_identifier(name)[..], b"=", literal.as_bytes()].concat())
     }
 }
 
@@ -151,7 +152,7 @@ impl UserVariables {
         }
         let each = |pattern: &str| -> Vec<Vec<u8>> {
             let parts: Vec<_> = pattern.split('?').map(str::as_bytes).collect();
-            self.values.keys().map(|name| parts.join(&identifier(name)[..])).collect()
+            self.values.keys().map(|name| parts.join(&raw_identifier(name)[..])).collect()
         };
         let columns = each("@?,CAST(@? AS BINARY),CHARSET(@?),COLLATION(@?)").join(&b',');
         // Parentheses keep the expression shallow enough for the server's stack.

@@ -62,8 +62,7 @@ impl NativeKey {
             .chain_update(Sha1::digest(self.0))
             .chain_update(scramble)
             .chain_update(Sha256::digest(certificate));
-        let digits = digest.finalize().iter().map(|byte| format!("{byte:02X}")).collect::<String>();
-        [&[1], digits.as_bytes()].concat()
+        [&[1], hex::encode_upper(digest.finalize()).as_bytes()].concat()
     }
 
     /// The proof to send to a server.
@@ -82,12 +81,7 @@ fn xor<const N: usize>(one: &[u8; N], other: &[u8; N]) -> [u8; N] {
 
 /// Parses `*` and 40 hexadecimal digits.
 fn digits(text: &[u8]) -> Option<[u8; 20]> {
-    let text = text.strip_prefix(b"*").filter(|text| text.len() == 40)?;
-    let mut out = [0; 20];
-    for (byte, pair) in out.iter_mut().zip(text.as_chunks::<2>().0) {
-        *byte = u8::from_str_radix(std::str::from_utf8(pair).ok()?, 16).ok()?;
-    }
-    Some(out)
+    hex::FromHex::from_hex(text.strip_prefix(b"*")?).ok()
 }
 
 /// The [`CACHING_SHA2`] proof. It suffices if the server has cached the password.

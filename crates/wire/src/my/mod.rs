@@ -10,16 +10,19 @@
 //! | commands and the form of their responses | [`command`], [`ResponseKind`] |
 //! | streaming response parser | [`Answer`]: `answer.next(&buffer)? -> Option<Piece>` |
 //! | OK and ERR packets | [`Done`], [`Changes`], [`Failure`] |
-//! | SQL classification | [`text`]: [`Analysis`] |
+//! | SQL tokens and classification | [`text`]: [`Analysis`]; names: [`quote`] |
+//! | binary log events | [`binlog`] |
 //! | the outcome of a statement whose server is lost | [`outcome`], [`trace`] |
 
 pub mod auth;
+pub mod binlog;
 pub mod capability;
 mod command_kinds;
 mod greeting;
 mod login;
 pub mod outcome;
 pub mod packet;
+pub mod quote;
 mod read;
 mod reply;
 mod response;

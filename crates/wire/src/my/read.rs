@@ -22,6 +22,11 @@ impl<'a> Reader<'a> {
         self.array().map(u32::from_le_bytes)
     }
 
+    /// An integer of at most 8 bytes.
+    pub(crate) fn unsigned(&mut self, bytes: usize) -> Result<u64, DecodeError> {
+        Ok(self.bytes(bytes)?.iter().rfold(0, |number, byte| number << 8 | u64::from(*byte)))
+    }
+
     /// A length-encoded integer. The NULL marker is an error.
     pub(crate) fn number(&mut self) -> Result<u64, DecodeError> {
         self.value_length()?.ok_or(self.error("a number is missing"))
@@ -31,11 +36,8 @@ impl<'a> Reader<'a> {
         Ok(Some(match self.u8()? {
             0xFB => return Ok(None),
             0xFC => self.u16()?.into(),
-            0xFD => {
-                let [a, b, c] = self.array()?;
-                u32::from_le_bytes([a, b, c, 0]).into()
-            }
-            0xFE => self.array().map(u64::from_le_bytes)?,
+            0xFD => self.unsigned(3)?,
+            0xFE => self.unsigned(8)?,
             0xFF => return Err(self.error("a number is malformed")),
             number => number.into(),
         }))

@@ -32,8 +32,7 @@ fn digits(parts: &[&[u8]]) -> String {
     for part in parts {
         hash.update(part);
     }
-    let hex: String = hash.finalize().iter().map(|byte| format!("{byte:02x}")).collect();
-    format!("md5{hex}")
+    format!("md5{}", hex::encode(hash.finalize()))
 }
 
 #[cfg(test)]

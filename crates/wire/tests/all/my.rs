@@ -4,6 +4,7 @@ use crate::bodies::{self, my::follow};
 use proptest::{collection::vec, prelude::*};
 use sempre_wire::my::{
     Done, Failure, Piece,
+    binlog::{self, kind},
     capability::DEPRECATE_EOF,
     code, command,
     packet::{self, PAYLOAD_MAX},
@@ -114,6 +115,15 @@ proptest! {
     #[test]
     fn any_payload_is_decoded(payload in payload()) {
         bodies::my::decode(&payload);
+    }
+
+    #[test]
+    fn any_binary_log_event_is_decoded(
+        kind in proptest::sample::select(vec![kind::MYSQL_GTID, kind::TAGGED_GTID, kind::MARIADB_GTID]),
+        body in vec(prop_oneof![3 => Just(0), 2 => 0..20_u8, 1 => any::<u8>()], 0..120),
+    ) {
+        bodies::my::event(&binlog::encode(kind, &body));
+        bodies::my::event(&body);
     }
 
     #[test]

@@ -4,9 +4,10 @@ use super::pieces;
 use sempre_wire::my::{
     Analysis, Answer, Asked, Changes, Done, Failure, First, Greeting, Piece, ResponseKind, Upload,
     auth::{NATIVE, NativeKey, sha2_proof},
+    binlog::{self, Begin, Header, Query},
     capability::{CACHE_METADATA, DEPRECATE_EOF, SESSION_TRACK},
     packet, row,
-    text::{Kill, Mark, Source},
+    text::{Dialect, Kill, Mark, Source, Tokens},
 };
 
 /// A parsed response: its decoded packets with their offsets, its end offset, and whether it is
@@ -101,8 +102,42 @@ pub fn decode(payload: &[u8]) {
     let _ = (sha2_proof(payload, &[7; 20]), Asked::encode_switch(NATIVE, payload));
 }
 
+/// All decoders of binary log events over one event.
+pub fn event(event: &[u8]) {
+    let _ = (Header::first(event).map(|it| it.check_kind()), binlog::xid(event));
+    if let Some(begin) = Begin::parse(event) {
+        assert_eq!(Begin::parse(&[event, &[0xff; 4]].concat()), Some(begin), "with a checksum");
+    }
+    if let Ok(gtids) = binlog::gtid_list(event) {
+        assert!(gtids.len() * 16 < event.len());
+    }
+    if let Ok(query) = Query::parse(event) {
+        assert!(event.len() - query.statement.len() <= Query::PREFIX_MAX);
+        let text = query.charset.decode(query.statement);
+        assert!(
+            text.bytes().filter(u8::is_ascii).eq(query
+                .statement
+                .iter()
+                .copied()
+                .filter(u8::is_ascii))
+        );
+    }
+    let mut format = event.to_vec();
+    if binlog::normalize_format(&mut format).is_some() {
+        assert_eq!(binlog::without_checksum(&format).len() + binlog::CHECKSUM_BYTES, event.len());
+    }
+}
+
 /// Any text.
 pub fn text(text: &[u8]) {
+    for is_mariadb in [true, false] {
+        let (mut tokens, mut end) = (Tokens::of(text, Dialect::logged(is_mariadb)), 0);
+        while tokens.next().is_some() {
+            let span = tokens.span();
+            assert!(end <= span.start && span.start < span.end && span.end <= text.len());
+            end = span.end;
+        }
+    }
     for backslashes in [true, false] {
         let analysis = Analysis::of(text, backslashes);
         let mut at = 0;

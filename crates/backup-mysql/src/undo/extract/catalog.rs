@@ -5,9 +5,9 @@ use super::{
     rows::{Column, Encoding},
     table::doubtful_literals,
 };
-use crate::undo::sql::{self, edited, qualified};
+use crate::undo::sql::{self, edited};
 use sempre_backup_jobs::{Error, Result};
-use sempre_mysql::Session;
+use sempre_mysql::{Session, identifier, qualified};
 
 /// The storage engines that keep their rows themselves. A copy of a MERGE or FEDERATED table would
 /// write to the original rows.
@@ -75,8 +75,8 @@ impl Catalog {
                 "{what} did not exist at the recovery target. Check the name, or choose another target; `sempre backup find` lists what was dropped"
             ))
         };
-        if !exists(session, &format!("DATABASE {}", sql::name(database))).await? {
-            return Err(missing(format!("database {}", sql::name(database))));
+        if !exists(session, &format!("DATABASE {}", identifier(database))).await? {
+            return Err(missing(format!("database {}", identifier(database))));
         }
         let mut catalog = Self::default();
         catalog.read_names(session, database).await?;
@@ -173,7 +173,7 @@ impl Catalog {
         }
         let query = format!("SELECT next_not_cached_value, cycle_count FROM {sequence}");
         for [next, cycles] in select(session, &query).await? {
-            self.sequences.push(format!("DO SETVAL({}, {next}, 0, {cycles})", sql::name(name)));
+            self.sequences.push(format!("DO SETVAL({}, {next}, 0, {cycles})", identifier(name)));
         }
         Ok(())
     }
@@ -194,7 +194,7 @@ impl Catalog {
         let (mut columns, mut sequence_defaults) = (Vec::new(), Vec::new());
         let (mut has_history, mut has_period) = (is_versioned, false);
         let timestamps = found.iter().filter(|column| column[2] == "timestamp");
-        let timestamps = Vec::from_iter(timestamps.map(|column| sql::name(&column[1])));
+        let timestamps = Vec::from_iter(timestamps.map(|column| identifier(&column[1])));
         for [table, column, kind, character_set, generation, default, extra] in found {
             if table != name {
                 continue;
@@ -202,7 +202,7 @@ impl Catalog {
             if extra.contains("STORED") && timestamps.iter().any(|it| generation.contains(it)) {
                 self.notes.push(format!(
                     "column {} of {shown} is computed again in UTC, so it differs if its rows were written in another time zone",
-                    sql::name(&column)
+                    identifier(&column)
                 ));
             }
             let is_period = matches!(generation.as_str(), "ROW START" | "ROW END");
@@ -302,7 +302,7 @@ async fn definition(session: &mut Session, table: &str) -> Result<Vec<u8>> {
     select::<0>(session, "SET character_set_results = utf8mb4").await?;
     let mut edits = Vec::new();
     for literal in doubtful_literals(&definition) {
-        let (probe, column) = ("mysql.sempre_probe", sql::name(&literal.column));
+        let (probe, column) = ("mysql.sempre_probe", identifier(&literal.column));
         let statements = [
             format!("DROP TEMPORARY TABLE IF EXISTS {probe}"),
             format!("CREATE TEMPORARY TABLE {probe} SELECT {column} FROM {table} LIMIT 0"),

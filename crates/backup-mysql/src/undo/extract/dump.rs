@@ -7,10 +7,9 @@ use super::{
     rows::copy_rows,
     table::{Changes, ForeignKeys, rewrite},
 };
-use crate::undo::sql;
 use sempre_backup::Progress;
 use sempre_backup_jobs::{Error, Result};
-use sempre_mysql::Session;
+use sempre_mysql::{Session, qualified};
 use std::path::Path;
 use tokio::{
     fs::OpenOptions,
@@ -59,7 +58,7 @@ async fn statements(
         let changes =
             Changes { name: &table.name, foreign_keys: ForeignKeys::All, renames_checks: false };
         output.run(names.requalify(&rewrite(&table.definition, &changes).0, "", None)).await?;
-        let from = sql::qualified(&names.database, &table.name);
+        let from = qualified(&names.database, &table.name);
         rows += copy_rows(source, &from, table, Some((output, &table.name)), progress).await?.rows;
     }
     for program in &catalog.programs {

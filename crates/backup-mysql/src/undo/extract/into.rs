@@ -17,7 +17,7 @@ use crate::{
 };
 use sempre_backup::Progress;
 use sempre_backup_jobs::{Error, Result, ServerSpec};
-use sempre_mysql::{Error::Server, Flavour, Session};
+use sempre_mysql::{Error::Server, Flavour, Session, identifier, qualified};
 use std::time::Duration;
 
 /// The time limit for the removal of an unfinished copy.
@@ -83,8 +83,8 @@ impl<'a> Import<'a> {
     /// The table or database of this name, as the object of a statement.
     fn object(&self, name: &str) -> String {
         match self.is_table {
-            true => format!("TABLE {}", sql::qualified(self.database, name)),
-            false => format!("DATABASE {}", sql::name(name)),
+            true => format!("TABLE {}", qualified(self.database, name)),
+            false => format!("DATABASE {}", identifier(name)),
         }
     }
 
@@ -96,10 +96,10 @@ impl<'a> Import<'a> {
         if !is_valid {
             return refused(format!(
                 "{} is not a valid name. A name has 1 to 64 characters of the Basic Multilingual Plane, and does not end with a space",
-                sql::name(self.name)
+                identifier(self.name)
             ));
         }
-        let (mut session, database) = (log_in(&self.server).await?, sql::name(self.database));
+        let (mut session, database) = (log_in(&self.server).await?, identifier(self.database));
         if self.is_table && !exists(&mut session, &format!("DATABASE {database}")).await? {
             return refused(format!(
                 "database {database} does not exist in the cluster. Create it, or restore the whole database"
@@ -133,7 +133,7 @@ impl<'a> Import<'a> {
         // The statement may take effect although its answer is lost.
         self.unfinished.push(self.object(&self.staging));
         match self.is_table {
-            true => output.run(format!("USE {}", sql::name(self.database))).await?,
+            true => output.run(format!("USE {}", identifier(self.database))).await?,
             false => {
                 output
                     .run(format!("CREATE {} {}", self.object(&self.staging), catalog.options))
@@ -144,11 +144,12 @@ impl<'a> Import<'a> {
         let (mut rows, mut notes) = (0, Vec::new());
         for table in &catalog.tables {
             let name = self.create(&mut output, catalog, table, &mut notes).await?;
-            let from = sql::qualified(&catalog.names.database, &table.name);
+            let from = qualified(&catalog.names.database, &table.name);
             let copied = copy_rows(source, &from, table, Some((&mut output, name)), progress).await;
             let original =
                 copied.map_err(|why| Error::Refused(format!("{from} was not copied: {why}")))?;
-            let copy = copy_rows(output.session(), &sql::name(name), table, None, progress).await?;
+            let copy =
+                copy_rows(output.session(), &identifier(name), table, None, progress).await?;
             if (copy.rows, copy.values) != (original.rows, original.values) {
                 return Err(Error::Refused(format!(
                     "the primary did not store the rows of {from} exactly. Write them to a file with --dump"
@@ -173,7 +174,7 @@ impl<'a> Import<'a> {
     async fn leftovers(&self, session: &mut Session) -> Result<Vec<String>> {
         let pattern = sql::text(&format!("{}%", STAGING_PREFIX.replace('_', "\\_")));
         let query = match self.is_table {
-            true => format!("SHOW TABLES FROM {} LIKE {pattern}", sql::name(self.database)),
+            true => format!("SHOW TABLES FROM {} LIKE {pattern}", identifier(self.database)),
             false => format!("SHOW DATABASES LIKE {pattern}"),
         };
         let note = |[name]: [String; 1]| {
@@ -202,9 +203,9 @@ impl<'a> Import<'a> {
         if !self.is_table {
             statement = catalog.names.requalify(&statement, "", None);
         }
-        let shown = sql::name(&table.name);
+        let shown = identifier(&table.name);
         notes.extend(omitted.iter().map(|key| {
-            format!("the copy of {shown} lacks foreign key {}; --dump has it", sql::name(key))
+            format!("the copy of {shown} lacks foreign key {}; --dump has it", identifier(key))
         }));
         let session = output.session();
         let mut created = session.query_bytes(&statement).await;
@@ -238,7 +239,7 @@ impl<'a> Import<'a> {
     }
 
     async fn publish_table(&mut self, output: &mut Output, catalog: &mut Catalog) -> Result<()> {
-        let (from, to) = (sql::name(&self.staging), sql::name(self.name));
+        let (from, to) = (identifier(&self.staging), identifier(self.name));
         output.run(format!("RENAME TABLE {from} TO {to}")).await.map_err(|error| match error {
             Error::Engine(why)
                 if matches!(why.downcast_ref(), Some(sempre_mysql::Error::Connection(_))) =>
@@ -252,7 +253,7 @@ impl<'a> Import<'a> {
             catalog.notes.push(format!("the copy lacks {}; --dump has it", trigger.describe()));
         }
         for (column, default) in catalog.tables.iter().flat_map(|table| &table.sequence_defaults) {
-            let column = sql::name(column);
+            let column = identifier(column);
             catalog.notes.push(format!("the default of {column} uses a live sequence: {default}"));
         }
         Ok(())
@@ -263,7 +264,7 @@ impl<'a> Import<'a> {
         self.unfinished.push(self.object(self.name));
         enter(output, self.name, catalog).await?;
         let rename = |table: &Table| {
-            format!("{} TO {}", sql::qualified(&self.staging, &table.name), sql::name(&table.name))
+            format!("{} TO {}", qualified(&self.staging, &table.name), identifier(&table.name))
         };
         let renames: Vec<_> = catalog.tables.iter().map(rename).collect();
         if !renames.is_empty() {
@@ -271,7 +272,7 @@ impl<'a> Import<'a> {
         }
         for table in &catalog.tables {
             for (column, default) in &table.sequence_defaults {
-                let (table, column) = (sql::name(&table.name), sql::name(column));
+                let (table, column) = (identifier(&table.name), identifier(column));
                 let head = format!("ALTER TABLE {table} ALTER COLUMN {column} SET DEFAULT (");
                 let default = catalog.names.requalify(default.as_bytes(), "", Some(self.name));
                 output.run("SET system_versioning_alter_history = KEEP").await?;
@@ -324,7 +325,7 @@ impl Drop for Import<'_> {
 
 /// Makes a new database the current one, and creates the sequences that its tables may need.
 async fn enter(output: &mut Output, database: &str, catalog: &Catalog) -> Result<()> {
-    output.run(format!("USE {}", sql::name(database))).await?;
+    output.run(format!("USE {}", identifier(database))).await?;
     for statement in &catalog.sequences {
         output.run(statement).await?;
     }

@@ -1,6 +1,7 @@
 //! Rewrites views, routines, triggers and events for a copy of their database. The module is pure.
 
 use crate::undo::sql::{self, Kind, Token, edited, tokens};
+use sempre_mysql::identifier;
 use std::collections::BTreeSet;
 
 /// A view or a stored program.
@@ -40,7 +41,7 @@ struct Qualified {
 impl Names {
     /// Replaces the original database in qualified names. Without `database`, it is removed.
     pub fn requalify(&self, text: &[u8], sql_mode: &str, database: Option<&str>) -> Vec<u8> {
-        let prefix = database.map_or(String::new(), |name| format!("{}.", sql::name(name)));
+        let prefix = database.map_or(String::new(), |name| format!("{}.", identifier(name)));
         let qualified = self.qualified(&tokens(text, sql_mode)).into_iter();
         let own = qualified.filter(|name| self.is_original(&name.database));
         edited(text, own.map(|name| (name.span, prefix.clone().into())).collect())
@@ -59,7 +60,7 @@ impl Names {
             (0..tokens.len()).filter(|at| !is_dot(at + 1)).filter_map(|at| tokens[at].name());
         let aliases: BTreeSet<_> =
             alone.map(|name| name.to_lowercase()).chain(["new", "old"].map(String::from)).collect();
-        let at_start = |at: &usize| *at == 0 || !(is_dot(at - 1) || tokens[at - 1].is("@"));
+        let at_start = |at: &usize| *at == 0 || !is_dot(at - 1);
         let name_at = |at: usize| {
             let (database, object) = (tokens[at].name()?, tokens.get(at + 2)?.name()?);
             let is_column = !is_dot(at + 3)
@@ -76,7 +77,10 @@ impl Names {
         let (tokens, database) = (program.tokens(), self.database.to_lowercase());
         let names_it = |token: &Token| {
             token.kind == Kind::Text
-                && sql::decode(&token.value()).to_lowercase().replace("``", "`").contains(&database)
+                && String::from_utf8_lossy(&token.value)
+                    .to_lowercase()
+                    .replace("``", "`")
+                    .contains(&database)
         };
         tokens.iter().any(|token| token.is("PREPARE") || token.is("EXECUTE"))
             && tokens.iter().any(names_it)
@@ -138,7 +142,7 @@ impl Program {
 
     /// The kind and the name, for a message.
     pub fn describe(&self) -> String {
-        format!("{} {}", self.kind.to_lowercase(), sql::name(&self.name))
+        format!("{} {}", self.kind.to_lowercase(), identifier(&self.name))
     }
 
     /// The definition of an event, with its status set to disabled.

@@ -4,7 +4,7 @@ use super::{catalog::Table, output::Output};
 use crate::undo::sql;
 use sempre_backup::Progress;
 use sempre_backup_jobs::{Error, Result};
-use sempre_mysql::{RowStream, Session};
+use sempre_mysql::{RowStream, Session, identifier};
 use std::hash::{DefaultHasher, Hasher};
 
 /// Each statement is a transaction, and a group can limit the rows of one.
@@ -79,8 +79,8 @@ pub(super) async fn copy_rows(
     progress: &Progress,
 ) -> Result<Digest> {
     let selected = table.columns.iter().map(|column| match column.encoding {
-        Encoding::Float => format!("CAST({} AS DOUBLE)", sql::name(&column.name)),
-        _ => sql::name(&column.name),
+        Encoding::Float => format!("CAST({} AS DOUBLE)", identifier(&column.name)),
+        _ => identifier(&column.name),
     });
     // The constant stands in for the columns of a table that has only generated ones.
     let selected = selected.chain(["0".to_owned()]).collect::<Vec<_>>().join(", ");
@@ -152,8 +152,8 @@ struct Inserts<'a> {
 
 impl<'a> Inserts<'a> {
     fn new(output: &'a mut Output, table: &str, columns: &[Column]) -> Self {
-        let columns: Vec<_> = columns.iter().map(|column| sql::name(&column.name)).collect();
-        let head = format!("INSERT INTO {} ({}) VALUES", sql::name(table), columns.join(", "));
+        let columns: Vec<_> = columns.iter().map(|column| identifier(&column.name)).collect();
+        let head = format!("INSERT INTO {} ({}) VALUES", identifier(table), columns.join(", "));
         let (statement, rows, row, variables) = Default::default();
         Self { output, head, statement, rows, row, variables }
     }

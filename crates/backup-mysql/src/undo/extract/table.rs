@@ -1,6 +1,7 @@
 //! Rewrites the output of `SHOW CREATE TABLE` for a copy. The module is pure.
 
 use crate::undo::sql::{self, Edit, Kind, Token, edited, tokens};
+use sempre_mysql::identifier;
 
 /// Which foreign keys a copy keeps. A key to a live table would restrict changes of that table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -23,7 +24,7 @@ pub(super) struct Changes<'a> {
 pub(super) fn rewrite(definition: &[u8], changes: &Changes) -> (Vec<u8>, Vec<String>) {
     let tokens = tokens(definition, "");
     let (mut edits, mut omitted) = (Vec::<Edit>::new(), Vec::new());
-    edits.extend(tokens.get(2).map(|name| (name.span.clone(), sql::name(changes.name).into())));
+    edits.extend(tokens.get(2).map(|name| (name.span.clone(), identifier(changes.name).into())));
     for item in items(&tokens) {
         let [separator, constraint, name, kind, rest @ ..] = item else { continue };
         if !constraint.is("CONSTRAINT") {
@@ -47,7 +48,7 @@ pub(super) fn rewrite(definition: &[u8], changes: &Changes) -> (Vec<u8>, Vec<Str
         |token: &&Token| token.kind == Kind::Text && str::from_utf8(token.text).is_err();
     for token in tokens.iter().filter(is_binary) {
         let mut literal = b" ".to_vec();
-        sql::push_hex(&mut literal, &token.value());
+        sql::push_hex(&mut literal, &token.value);
         edits.push((token.span.clone(), literal));
     }
     (edited(definition, edits), omitted)
@@ -69,7 +70,7 @@ pub(super) fn with_engine(statement: &[u8], engine: &str) -> Vec<u8> {
     let options = tokens.windows(3).filter(|next| next[0].is("ENGINE") && next[1].is("="));
     edited(
         statement,
-        options.map(|next| (next[2].span.clone(), sql::name(engine).into())).collect(),
+        options.map(|next| (next[2].span.clone(), identifier(engine).into())).collect(),
     )
 }
 

@@ -1,7 +1,7 @@
 //! Finds the objects that a logged definition statement changes. The module is pure.
 
 use super::statement::Parser;
-use crate::undo::sql::{Token, tokens};
+use crate::undo::sql::Token;
 
 /// The name that stands for all users, roles and privileges.
 const ACCOUNTS: &str = "the accounts";
@@ -21,9 +21,8 @@ pub(crate) struct Definition {
 }
 
 /// Parses a statement that ran in `database`. Returns `None` if its effects are unknown.
-pub(super) fn definition(sql: &[u8], database: &str) -> Option<Definition> {
-    let tokens = tokens(sql, "ANSI_QUOTES");
-    let mut parser = Parser::new(&tokens, database);
+pub(super) fn definition(tokens: &[Token], database: &str) -> Option<Definition> {
+    let mut parser = Parser::new(tokens, database);
     if parser.take(&["SET", "STATEMENT"]) {
         parser.skip_to(&["FOR"])?;
     }
@@ -100,7 +99,9 @@ fn adds_volatile_column(tokens: &[Token]) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use super::definition;
+    fn definition(sql: &str) -> Option<super::Definition> {
+        super::definition(&crate::undo::sql::tokens(sql.as_bytes(), "ANSI_QUOTES"), "d")
+    }
 
     #[test]
     fn statement_names_all_objects_that_it_changes() {
@@ -120,7 +121,7 @@ mod tests {
             ("SET DEFAULT ROLE r FOR u", "the accounts", false),
             ("GRANT SELECT ON t TO u", "the accounts", false),
         ] {
-            let found = definition(sql.as_bytes(), "d").expect(sql);
+            let found = definition(sql).expect(sql);
             assert_eq!((&*found.objects.join(" "), found.are_tables), (objects, are_tables));
         }
         for sql in [
@@ -130,7 +131,7 @@ mod tests {
             "UPDATE user SET a = 1",
             "",
         ] {
-            assert_eq!(definition(sql.as_bytes(), "d"), None, "{sql}");
+            assert_eq!(definition(sql), None, "{sql}");
         }
     }
 
@@ -142,7 +143,7 @@ mod tests {
             ("ALTER TABLE t ALTER u SET DEFAULT UUID()", false),
             ("CREATE TABLE t (u UUID DEFAULT UUID())", false),
         ] {
-            assert_eq!(definition(sql.as_bytes(), "d").unwrap().is_volatile, expected, "{sql}");
+            assert_eq!(definition(sql).unwrap().is_volatile, expected, "{sql}");
         }
     }
 }

@@ -1,6 +1,5 @@
 //! Reads the numbers and names of binary log events from a stream. The module is pure.
 
-use crate::undo::sql::decode;
 use std::io::{self, BufRead};
 
 pub(super) fn invalid(why: &str) -> io::Error {
@@ -36,12 +35,12 @@ pub(super) trait Input: BufRead {
         Ok(bytes)
     }
 
-    /// A name between its length and a null byte.
+    /// A name in UTF-8 between its length and a null byte.
     fn name(&mut self) -> io::Result<String> {
         let length = self.number(1)?;
         let name = self.bytes_up_to(length, u8::MAX.into())?;
         self.pass(1)?;
-        Ok(decode(&name))
+        Ok(String::from_utf8_lossy(&name).into())
     }
 
     /// Skips bytes.

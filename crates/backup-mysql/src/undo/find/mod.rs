@@ -91,6 +91,13 @@ impl Findings {
         if let Some((verb, id)) = transaction.xa {
             self.follow_xa(&verb, id, commit);
         }
+        if let Some(collation) = transaction.undecoded {
+            self.note(format!(
+                "transaction {} has a name in an unsupported character set (collation ID {collation}). \
+                 The name is shown incompletely, and no filter matches it",
+                commit.id
+            ));
+        }
         for (target, change) in transaction.changes {
             if !is_wanted(&target, search) || change.rows.is_some_and(|n| n < search.min_rows) {
                 continue;

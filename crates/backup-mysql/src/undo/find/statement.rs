@@ -1,6 +1,6 @@
 //! Recognizes destructive statements in the binary log. The module is pure.
 
-use crate::undo::sql::{Token, tokens};
+use crate::undo::sql::Token;
 use sempre_backup_jobs::undo::Operation;
 
 /// What a logged statement destroys.
@@ -17,17 +17,14 @@ const PARTITIONS: &str = "dropped or truncated only some partitions";
 const AS_STATEMENT: &str = "was logged as a statement, so its rows cannot be counted, and it may have changed other tables too";
 
 /// The effects of a statement that ran in `database`.
-pub(super) fn effects(sql: &[u8], database: &str) -> Vec<Effect> {
-    // No statement of interest has a string where a name can be.
-    let tokens = tokens(sql, "ANSI_QUOTES");
-    let mut parser = Parser::new(&tokens, database);
+pub(super) fn effects(tokens: &[Token], database: &str) -> Vec<Effect> {
+    let mut parser = Parser::new(tokens, database);
     parser.statement();
     parser.found
 }
 
 /// All names of a statement, in lower case, if its effect on one table can depend on another.
-pub(super) fn linked_names(sql: &[u8]) -> Vec<String> {
-    let tokens = tokens(sql, "ANSI_QUOTES");
+pub(super) fn linked_names(tokens: &[Token]) -> Vec<String> {
     let has = |words: &[&str]| tokens.iter().any(|token| token.is_any(words));
     let begins = |words: &[&str]| tokens.first().is_some_and(|it| it.is_any(words));
     let links = begins(&["RENAME", "INSERT", "REPLACE", "UPDATE", "DELETE", "WITH", "SET", "SELECT"])
@@ -145,13 +142,18 @@ impl<'a> Parser<'a> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::undo::sql::tokens;
 
     fn found(sql: &[u8]) -> String {
         let show = |effect: Effect| {
             let table = effect.table.unwrap_or_default();
             format!("{:?} {}/{table}", effect.operation, effect.database)
         };
-        effects(sql, "d").into_iter().map(show).collect::<Vec<_>>().join(", ")
+        effects(&tokens(sql, "ANSI_QUOTES"), "d")
+            .into_iter()
+            .map(show)
+            .collect::<Vec<_>>()
+            .join(", ")
     }
 
     #[test]
@@ -171,7 +173,6 @@ mod tests {
         ] {
             assert_eq!(found(sql.as_bytes()), expected, "{sql}");
         }
-        assert_eq!(found(b"TRUNCATE caf\xe9"), "Truncate d/café");
     }
 
     #[test]
@@ -188,7 +189,11 @@ mod tests {
             ("REVOKE SELECT ON d.t FROM u", true),
             ("ALTER TABLE u ADD FOREIGN KEY (a) REFERENCES t (a) ON DELETE CASCADE", true),
         ] {
-            assert_eq!(linked_names(sql.as_bytes()).contains(&"t".into()), links, "{sql}");
+            assert_eq!(
+                linked_names(&tokens(sql.as_bytes(), "")).contains(&"t".into()),
+                links,
+                "{sql}"
+            );
         }
     }
 

@@ -7,12 +7,13 @@ use super::{
     rows::{Images, TableMap},
     statement::{effects, linked_names},
 };
-use crate::{
-    event::{CHECKSUM_BYTES, COMPRESSED_QUERY, FORMAT, HEADER_BYTES, Header, QUERY},
-    undo::sql::decode,
-};
+use crate::undo::sql::tokens_in;
 use flate2::bufread::ZlibDecoder;
 use sempre_backup_jobs::undo::Operation;
+use sempre_wire::my::{
+    binlog::{self, CHECKSUM_BYTES, Charset, HEADER_BYTES, Header, Query, kind},
+    text::Dialect,
+};
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
     io::{self, BufRead, BufReader, Read},
@@ -21,12 +22,8 @@ use std::{
 /// Only this much of a statement is parsed.
 pub(crate) const STATEMENT_MAX: u64 = 256 << 10;
 
-const TABLE_MAP: u8 = 19;
-/// Its first byte is set if the transaction commits in one phase.
-const XA_PREPARE: u8 = 38;
-const PAYLOAD: u8 = 40;
-/// MariaDB 12 divides very large row events into fragments.
-const ROW_FRAGMENT: u8 = 172;
+/// A format event has about 250 bytes.
+const FORMAT_MAX: u64 = 4 << 10;
 
 const UNCOUNTED: &str = "has rows in a format that cannot be counted";
 
@@ -51,6 +48,9 @@ pub(super) struct Transaction {
     pub definition: Option<Definition>,
     /// The verb and the identifier of its last `XA` statement.
     pub xa: Option<(String, String)>,
+    /// The collation ID of a statement that destroys an object whose name cannot be decoded.
+    pub undecoded: Option<u16>,
+    is_mariadb: bool,
     statements: usize,
     tables: HashMap<u64, TableMap>,
 }
@@ -58,8 +58,8 @@ pub(super) struct Transaction {
 /// The definition statement of which a transaction consists. No rows are parsed.
 pub(crate) fn definition_in(mut body: &[u8]) -> Option<Definition> {
     let mut rest = body;
-    while let Some(header) = rest.first_chunk().map(Header::parse) {
-        if matches!(header.kind, TABLE_MAP | PAYLOAD) {
+    while let Some(header) = Header::first(rest) {
+        if matches!(header.kind, kind::TABLE_MAP | kind::PAYLOAD) {
             return None;
         }
         rest = rest.get(header.length.max(HEADER_BYTES)..)?;
@@ -83,27 +83,34 @@ impl Transaction {
         // Nested events have no format description, and no checksums.
         let mut trailer = 0;
         while !input.fill_buf()?.is_empty() {
-            let mut header = [0; HEADER_BYTES];
-            input.read_exact(&mut header)?;
-            sempre_mysql::check_event_type(&header)?;
-            if header[4] == FORMAT {
-                // It ends with the checksum algorithm and a checksum, also if that is off.
-                Input::pass(&mut input, body_length(&header, 1 + CHECKSUM_BYTES)?)?;
-                let algorithm = Input::number(&mut input, 1 + CHECKSUM_BYTES)? & 0xff;
-                trailer = if algorithm == 0 { 0 } else { CHECKSUM_BYTES };
+            let mut head = [0; HEADER_BYTES];
+            input.read_exact(&mut head)?;
+            let header = Header::parse(&head);
+            header.check_kind()?;
+            if header.kind == kind::FORMAT {
+                let format = Input::bytes_up_to(&mut input, body_length(header, 0)?, FORMAT_MAX)?;
+                trailer = if binlog::has_checksums(&format) { CHECKSUM_BYTES } else { 0 };
                 continue;
             }
-            let mut event = (&mut input).take(body_length(&header, trailer)?);
-            match header[4] {
-                kind @ (QUERY | COMPRESSED_QUERY) => self.query(&mut event, kind != QUERY)?,
-                TABLE_MAP => {
+            let mut event = (&mut input).take(body_length(header, trailer)?);
+            match header.kind {
+                kind::MARIADB_GTID => self.is_mariadb = true,
+                kind::QUERY | kind::COMPRESSED_QUERY => {
+                    let mut start = head.to_vec();
+                    (&mut event)
+                        .take(Query::PREFIX_MAX as u64 + STATEMENT_MAX)
+                        .read_to_end(&mut start)?;
+                    let query = Query::parse(&start).map_err(io::Error::other)?;
+                    self.query(query, header.kind != kind::QUERY)?;
+                }
+                kind::TABLE_MAP => {
                     let id = table_id(&mut event)?;
                     self.tables.insert(id, TableMap::read(&mut event)?);
                 }
-                XA_PREPARE if event.number(1)? != 0 => self.xa = None,
-                PAYLOAD if !is_nested => self.payload(&mut event)?,
-                ROW_FRAGMENT => return Err(invalid("it has fragmented row events")),
-                kind => self.rows(&mut event, kind)?,
+                kind::XA_PREPARE if event.number(1)? != 0 => self.xa = None,
+                kind::PAYLOAD if !is_nested => self.payload(&mut event)?,
+                kind::ROW_FRAGMENT => return Err(invalid("it has fragmented row events")),
+                other => self.rows(&mut event, other)?,
             }
             let rest = event.limit() + trailer as u64;
             Input::pass(&mut input, rest)?;
@@ -111,31 +118,32 @@ impl Transaction {
         Ok(())
     }
 
-    fn query(&mut self, event: &mut impl BufRead, is_compressed: bool) -> io::Result<()> {
-        // The thread and the duration, and later the error code, are of no interest.
-        event.pass(8)?;
-        let name_length = event.number(1)?;
-        event.pass(2)?;
-        let variables_length = event.number(2)?;
-        event.pass(variables_length)?;
-        let database = decode(&event.bytes_up_to(name_length, u8::MAX.into())?);
-        event.pass(1)?;
+    fn query(&mut self, mut query: Query, is_compressed: bool) -> io::Result<()> {
         let mut sql = Vec::new();
         match is_compressed {
-            true => inflate(event)?.take(STATEMENT_MAX).read_to_end(&mut sql)?,
-            false => event.take(STATEMENT_MAX).read_to_end(&mut sql)?,
+            true => inflate(&mut query.statement)?.take(STATEMENT_MAX).read_to_end(&mut sql)?,
+            false => query.statement.take(STATEMENT_MAX).read_to_end(&mut sql)?,
         };
-        self.linked.extend(linked_names(&sql));
+        let (text, database) =
+            (query.charset.decode(&sql), String::from_utf8_lossy(query.database));
+        let tokens = tokens_in(text.as_bytes(), Dialect::logged(self.is_mariadb));
+        self.linked.extend(linked_names(&tokens));
         self.statements += 1;
         let is_alone = self.statements == 1 && (sql.len() as u64) < STATEMENT_MAX;
-        self.definition = if is_alone { definition(&sql, &database) } else { None };
+        self.definition = if is_alone { definition(&tokens, &database) } else { None };
         // The server generates these statements, with the identifier in hexadecimal.
-        if let Some(rest) = sql.strip_prefix(b"XA ") {
-            self.xa = decode(rest).split_once(' ').map(|(verb, id)| (verb.into(), id.into()));
+        if let Some(rest) = text.strip_prefix("XA ") {
+            self.xa = rest.split_once(' ').map(|(verb, id)| (verb.into(), id.into()));
         }
-        let effects = effects(&sql, &database);
+        let effects = effects(&tokens, &database);
         let is_cut = sql.len() as u64 == STATEMENT_MAX && effects.len() > 1;
         for effect in effects {
+            let mut names = effect.table.iter().chain([&effect.database]);
+            if let Charset::Other(collation) = query.charset
+                && names.any(|name| name.contains(char::REPLACEMENT_CHARACTER))
+            {
+                self.undecoded = Some(collation);
+            }
             let change = Change { rows: None, remark: effect.remark };
             self.changes.insert((effect.operation, effect.database, effect.table), change);
         }
@@ -197,10 +205,9 @@ impl Transaction {
 }
 
 /// The length of an event without its header and its checksum.
-fn body_length(header: &[u8], trailer: usize) -> io::Result<u64> {
-    let length = (&header[9..]).number(4)?;
-    let length = length.checked_sub((HEADER_BYTES + trailer) as u64);
-    length.ok_or_else(|| invalid("an event is too short"))
+fn body_length(header: Header, trailer: usize) -> io::Result<u64> {
+    let length = header.length.checked_sub(HEADER_BYTES + trailer);
+    length.map(|length| length as u64).ok_or_else(|| invalid("an event is too short"))
 }
 
 fn table_id(event: &mut impl BufRead) -> io::Result<u64> {
@@ -220,19 +227,13 @@ fn inflate<R: BufRead>(event: &mut R) -> io::Result<ZlibDecoder<&mut R>> {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    fn event(kind: u8, body: &[u8]) -> Vec<u8> {
-        let mut event = vec![0; HEADER_BYTES];
-        event[4] = kind;
-        event[9..13].copy_from_slice(&((HEADER_BYTES + body.len()) as u32).to_le_bytes());
-        [&event, body].concat()
-    }
+    use binlog::encode as event;
 
     /// Deletes the rows (1, 'ab') and (2, NULL) from a table whose first column has this type.
     fn delete(first_type: u8) -> Vec<u8> {
         let map = [b"\x07\0\0\0\0\0\0\0\x01d\0\x01t\0\x02", &[first_type][..], b"\x0f\x02\x09\0"];
         let rows = b"\x07\0\0\0\0\0\0\0\x02\x03\0\x01\x02ab\x02\x02";
-        [event(162, &[0; 19]), event(TABLE_MAP, &map.concat()), event(25, rows)].concat()
+        [event(162, &[0; 19]), event(kind::TABLE_MAP, &map.concat()), event(25, rows)].concat()
     }
 
     fn changes(mut body: &[u8]) -> io::Result<Vec<Change>> {

@@ -1,6 +1,7 @@
 //! Probes which databases of the group are reachable. MySQL itself takes five seconds to report an
 //! unreachable member.
 
+use sempre_model::host_port;
 use std::{
     collections::BTreeSet,
     sync::{Arc, Mutex, MutexGuard},
@@ -47,8 +48,7 @@ impl Reachability {
 
 /// Whether the database at `host:port` accepts a connection.
 pub(super) async fn is_reachable(database: &str) -> bool {
-    let (host, port) = database.rsplit_once(':').unwrap_or((database, ""));
-    let address = (host, port.parse().unwrap_or(0));
+    let Some(address) = host_port::split(database, None) else { return false };
     matches!(timeout(WITHIN, TcpStream::connect(address)).await, Ok(Ok(_)))
 }
 

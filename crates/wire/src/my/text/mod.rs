@@ -13,11 +13,11 @@ mod survey;
 mod token;
 
 use std::ops::Range;
-use token::{Token, Tokens};
 
 pub use conditions::{Condition, Conditions};
 pub use effects::{Counts, Effects, Mark, Reads, Source, VARIABLES_MAX};
 pub use survey::{Name, PlainInsert, Survey, Syntax};
+pub use token::{Dialect, Token, Tokens};
 
 /// The transactional class of a text. With several statements, the most dangerous class applies.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]

@@ -1,13 +1,37 @@
 //! A lexer for MySQL statements.
+//!
+//! The content of an executable comment (`/*! ... */`) is code, whatever version it names. This is
+//! exact for a binary log: a server that skips such a comment logs it without the `!`.
+
+use std::ops::Range;
+
+/// The properties of a server and its SQL mode that decide how a text is split.
+#[derive(Clone, Copy, Debug)]
+pub struct Dialect {
+    /// A backslash in a string is an escape character.
+    pub backslashes: bool,
+    /// Double quotes enclose a name.
+    pub ansi_quotes: bool,
+    /// `/*M!` begins an executable comment. In MySQL it begins an ordinary one.
+    pub is_mariadb: bool,
+}
+
+impl Dialect {
+    /// The dialect in which the names and keywords of a logged statement are read. No statement of
+    /// interest has a string where a name can be.
+    pub const fn logged(is_mariadb: bool) -> Self {
+        Self { backslashes: true, ansi_quotes: true, is_mariadb }
+    }
+}
 
 /// A token, without its quotes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Token<'a> {
+pub enum Token<'a> {
     /// Letters and digits.
     Word(&'a [u8]),
-    /// A name in backticks.
+    /// A quoted name.
     Name(&'a [u8]),
-    /// A string, or possibly an identifier if `ANSI_QUOTES` is set.
+    /// A string, or possibly a name if the SQL mode is unknown.
     Text(&'a [u8]),
     /// `@name`: the text after the `@`, including quotes.
     Variable(&'a [u8]),
@@ -35,13 +59,15 @@ impl<'a> Token<'a> {
     }
 }
 
-/// The token stream. Comments are skipped, except executable ones (`/*! ... */`).
+/// The token stream, without comments.
 #[derive(Clone, Debug)]
-pub(crate) struct Tokens<'a> {
+pub struct Tokens<'a> {
     text: &'a [u8],
+    /// The offset of the last token.
+    start: usize,
     at: usize,
-    /// A backslash in a string is an escape character.
-    backslashes: bool,
+    dialect: Dialect,
+    is_in_executable_comment: bool,
 }
 
 fn is_word(byte: u8) -> bool {
@@ -49,8 +75,25 @@ fn is_word(byte: u8) -> bool {
 }
 
 impl<'a> Tokens<'a> {
+    /// Splits a client's text, for which the server and `ANSI_QUOTES` are unknown.
     pub(crate) fn new(text: &'a [u8], backslashes: bool) -> Self {
-        Self { text, at: 0, backslashes }
+        Self::of(text, Dialect { backslashes, ansi_quotes: false, is_mariadb: true })
+    }
+
+    /// Splits a text.
+    pub fn of(text: &'a [u8], dialect: Dialect) -> Self {
+        Self { text, start: 0, at: 0, dialect, is_in_executable_comment: false }
+    }
+
+    /// Whether the next tokens are these keywords, which are separated by spaces.
+    pub fn begin_with(&self, words: &str) -> bool {
+        let mut tokens = self.clone();
+        words.split(' ').all(|word| tokens.next().is_some_and(|token| token.is(word)))
+    }
+
+    /// The offsets of the last token, with its quotes.
+    pub fn span(&self) -> Range<usize> {
+        self.start..self.at
     }
 
     /// The offset after the last token.
@@ -68,21 +111,34 @@ impl<'a> Tokens<'a> {
     }
 
     pub(crate) fn has_escapes(&self) -> bool {
-        self.backslashes
+        self.dialect.backslashes
+    }
+
+    fn encloses_name(&self, quote: u8) -> bool {
+        quote == b'`' || quote == b'"' && self.dialect.ansi_quotes
+    }
+
+    fn has_escapes_within(&self, quote: u8) -> bool {
+        self.dialect.backslashes && !self.encloses_name(quote)
     }
 
     /// The content of the quoted token that was read last. `raw` is the text between its quotes.
-    pub(crate) fn unquoted(&self, raw: &[u8]) -> Vec<u8> {
+    pub fn unquoted(&self, raw: &[u8]) -> Vec<u8> {
         let quote = self.text[..self.at.min(self.text.len())].last().copied();
         let (mut bytes, mut out) = (raw.iter().copied(), Vec::new());
         while let Some(byte) = bytes.next() {
             out.extend(match byte {
-                b'\\' if self.backslashes && quote != Some(b'`') => match bytes.next() {
-                    Some(b'n') => Some(b'\n'),
-                    Some(b'r') => Some(b'\r'),
-                    Some(b't') => Some(b'\t'),
-                    other => other,
-                },
+                b'\\' if quote.is_some_and(|it| self.has_escapes_within(it)) => {
+                    match bytes.next() {
+                        Some(b'0') => Some(0),
+                        Some(b'b') => Some(8),
+                        Some(b'Z') => Some(0x1a),
+                        Some(b'n') => Some(b'\n'),
+                        Some(b'r') => Some(b'\r'),
+                        Some(b't') => Some(b'\t'),
+                        other => other,
+                    }
+                }
                 _ if Some(byte) == quote => bytes.next(),
                 _ => Some(byte),
             });
@@ -118,8 +174,8 @@ impl<'a> Tokens<'a> {
     }
 
     /// Consumes up to the closing quote. A doubled quote is part of the text.
-    fn quoted(&mut self, quote: u8, backslashes: bool) -> &'a [u8] {
-        let start = self.at;
+    fn quoted(&mut self, quote: u8) -> &'a [u8] {
+        let (start, backslashes) = (self.at, self.has_escapes_within(quote));
         while let Some(byte) = self.text.get(self.at) {
             self.at += 1;
             if *byte == b'\\' && backslashes {
@@ -142,22 +198,29 @@ impl<'a> Iterator for Tokens<'a> {
 
     fn next(&mut self) -> Option<Token<'a>> {
         loop {
-            self.take(|byte| byte.is_ascii_whitespace());
+            self.take(|byte| matches!(byte, b' ' | b'\t'..=b'\r'));
+            self.start = self.at;
             let rest = self.rest();
             let first = *rest.first()?;
             match rest {
                 [b'-', b'-', after, ..] if *after <= b' ' => self.skip_past(b"\n"),
                 [b'-', b'-'] | [b'#', ..] => self.skip_past(b"\n"),
-                [b'/', b'*', b'!', ..] | [b'/', b'*', b'M', b'!', ..] => {
-                    self.at += if rest[2] == b'!' { 3 } else { 4 };
-                    self.take(|byte| byte.is_ascii_digit());
+                [b'/', b'*', b'!', code @ ..] | [b'/', b'*', b'M', b'!', code @ ..]
+                    if rest[2] == b'!' || self.dialect.is_mariadb =>
+                {
+                    // A version has five or six digits. Fewer digits are code.
+                    let digits = code.iter().take(6).take_while(|it| it.is_ascii_digit()).count();
+                    self.at += rest.len() - code.len() + if digits < 5 { 0 } else { digits };
+                    self.is_in_executable_comment = true;
                 }
                 [b'/', b'*', ..] => {
                     self.at += 2;
                     self.skip_past(b"*/");
                 }
-                // The end of an executable comment.
-                [b'*', b'/', ..] => self.at += 2,
+                [b'*', b'/', ..] if self.is_in_executable_comment => {
+                    self.at += 2;
+                    self.is_in_executable_comment = false;
+                }
                 [b'@', b'@', ..] => {
                     self.at += 2;
                     return Some(Token::Setting(self.take(is_word)));
@@ -165,20 +228,17 @@ impl<'a> Iterator for Tokens<'a> {
                 [b'@', quote @ (b'`' | b'\'' | b'"'), ..] => {
                     let start = self.at + 1;
                     self.at += 2;
-                    self.quoted(*quote, self.backslashes && *quote != b'`');
+                    self.quoted(*quote);
                     return Some(Token::Variable(&self.text[start..self.at]));
                 }
                 [b'@', ..] => {
                     self.at += 1;
                     return Some(Token::Variable(self.take(|byte| is_word(byte) || byte == b'.')));
                 }
-                [b'`', ..] => {
+                [b'`' | b'\'' | b'"', ..] => {
                     self.at += 1;
-                    return Some(Token::Name(self.quoted(first, false)));
-                }
-                [b'\'' | b'"', ..] => {
-                    self.at += 1;
-                    return Some(Token::Text(self.quoted(first, self.backslashes)));
+                    let token = if self.encloses_name(first) { Token::Name } else { Token::Text };
+                    return Some(token(self.quoted(first)));
                 }
                 _ if is_word(first) => return Some(Token::Word(self.take(is_word))),
                 _ => {
@@ -216,5 +276,18 @@ mod tests {
         let mut plain = Tokens::new(br"'\' x", false);
         assert_eq!(plain.next(), Some(Token::Text(br"\")));
         assert_eq!(plain.next(), Some(Token::Word(b"x")));
+    }
+
+    #[test]
+    fn only_the_executable_comments_of_the_server_are_code() {
+        for (text, is_mariadb, expected) in [
+            ("/*! a*/ /*!50700b */ /*M!100100 c */ /*!12 */", true, "a b c 12"),
+            ("/*!80000 a */ /*M!100100 it's */ b", false, "a b"),
+            ("/*! a /* b */ c */ */* it's */ d", true, "a c * d"),
+        ] {
+            let mut tokens = Tokens::of(text.as_bytes(), Dialect::logged(is_mariadb));
+            let found = std::iter::from_fn(|| tokens.next().map(|_| &text[tokens.span()]));
+            assert_eq!(Vec::from_iter(found).join(" "), expected);
+        }
     }
 }
