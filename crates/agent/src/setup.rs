@@ -55,7 +55,7 @@ pub async fn inherited(
 
 /// A random cluster ID. It is part of host names in certificates, so it is hexadecimal.
 pub fn new_cluster_id() -> String {
-    (0..8).map(|_| format!("{:02x}", rand::random::<u8>())).collect()
+    hex::encode(rand::random::<[u8; 8]>())
 }
 
 /// Refuses a member that cannot be the first of a new cluster.

@@ -87,5 +87,5 @@ impl TokenList {
 
 /// The stored form of a token. Tokens are random, so they need no salt.
 pub fn hash(token: &str) -> String {
-    <sha2::Sha256 as sha2::Digest>::digest(token).iter().map(|byte| format!("{byte:02x}")).collect()
+    hex::encode(<sha2::Sha256 as sha2::Digest>::digest(token))
 }

@@ -1,7 +1,6 @@
 //! The accounts and connection strings of applications. A failover drill is such an application.
 
-use crate::status::member::url_host;
-use sempre_model::{ClusterState, member::Ports};
+use sempre_model::{ClusterState, host_port, member::Ports};
 use serde::{Deserialize, Serialize};
 use std::fmt;
 use utoipa::ToSchema;
@@ -91,7 +90,7 @@ impl ConnectionStrings {
         let url = |port: fn(Ports) -> u16, options: &str| {
             let hosts = state.data_members().filter_map(|member| {
                 let host = virtual_ip.as_ref().unwrap_or(&member.paths.first()?.host);
-                Some(format!("{}:{}", url_host(host), port(member.ports)))
+                Some(host_port::join(host, port(member.ports)))
             });
             let most = if virtual_ip.is_some() { 1 } else { usize::MAX };
             let hosts = hosts.take(most).collect::<Vec<_>>().join(",");

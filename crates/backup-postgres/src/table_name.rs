@@ -1,5 +1,6 @@
 //! The names of tables on the command line, and in SQL. Pure.
 
+use postgres_protocol::escape::escape_identifier;
 use serde::Deserialize;
 use std::fmt;
 
@@ -10,28 +11,18 @@ pub(crate) struct TableName {
     pub name: String,
 }
 
-/// An SQL identifier.
-pub(crate) fn identifier(name: &str) -> String {
-    format!("\"{}\"", name.replace('"', "\"\""))
-}
-
-/// An SQL string constant.
-pub(crate) fn literal(text: &str) -> String {
-    format!("E'{}'", text.replace('\\', "\\\\").replace('\'', "''"))
-}
-
 impl TableName {
     /// The name in SQL.
     pub fn sql(&self) -> String {
-        format!("{}.{}", identifier(&self.schema), identifier(&self.name))
+        format!("{}.{}", escape_identifier(&self.schema), escape_identifier(&self.name))
     }
 
     /// The ways in which `--table` can name the table. The first one is never ambiguous.
     pub fn spellings(&self) -> [String; 7] {
         let Self { schema, name } = self;
-        let quoted = identifier(name);
+        let quoted = escape_identifier(name);
         let (plain, mixed) = (format!("{schema}.{name}"), format!("{schema}.{quoted}"));
-        let quoted_schema = format!("{}.{name}", identifier(schema));
+        let quoted_schema = format!("{}.{name}", escape_identifier(schema));
         [self.to_string(), self.sql(), mixed, quoted_schema, plain, name.clone(), quoted]
     }
 }
@@ -39,8 +30,9 @@ impl TableName {
 /// `schema.name`. A part is quoted if it has a dot or a quote.
 impl fmt::Display for TableName {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let part =
-            |name: &String| if name.contains(['.', '"']) { identifier(name) } else { name.clone() };
+        let part = |name: &String| {
+            if name.contains(['.', '"']) { escape_identifier(name) } else { name.clone() }
+        };
         write!(f, "{}.{}", part(&self.schema), part(&self.name))
     }
 }

@@ -74,7 +74,7 @@ impl Secret {
     /// Identifies a key without revealing it: 16 hexadecimal digits.
     pub fn fingerprint(&self) -> String {
         let hash = blake3::derive_key("sempre 2026 backup key fingerprint", &self.0);
-        hash[..8].iter().map(|b| format!("{b:02x}")).collect()
+        hex::encode(&hash[..8])
     }
 }
 

@@ -2,6 +2,7 @@
 
 use crate::driver::MongoDriver;
 use sempre_engine::tools::{Endpoint, QueryClient, Tools};
+use sempre_model::host_port;
 use std::process::Command;
 
 impl Tools for MongoDriver {
@@ -14,8 +15,8 @@ impl Tools for MongoDriver {
     }
 
     fn set_environment(&self, command: &mut Command, Endpoint { host, port, .. }: Endpoint<'_>) {
-        let host = if host.contains(':') { format!("[{host}]") } else { host.to_owned() };
-        command.env("MONGODB_URI", format!("mongodb://{host}:{port}/?directConnection=true"));
+        let address = host_port::join(host, port);
+        command.env("MONGODB_URI", format!("mongodb://{address}/?directConnection=true"));
     }
 
     fn query_client(&self) -> Result<&dyn QueryClient, &'static str> {

@@ -11,6 +11,7 @@ use sempre_member::Config;
 use sempre_model::{
     Generation,
     cluster_state::Secrets,
+    host_port,
     site::{LogPosition, SharedSettings, UnmanagedServer},
 };
 use sempre_mysql::{
@@ -43,12 +44,9 @@ impl Login {
         let (user, address) = rest.rsplit_once('@').context("the URI must name a user")?;
         ensure!(!user.contains(':'), "the password belongs in MYSQL_PWD, not in the URI");
         ensure!(!address.contains(['/', '?']), "the URI must end with the host or the port");
-        let (host, port) = match address.rsplit_once(':').filter(|_| !address.ends_with(']')) {
-            Some((host, port)) => (host, port.parse().ok().context("the port is not valid")?),
-            None => (address, 3306),
-        };
-        let host = host.trim_start_matches('[').trim_end_matches(']');
-        ensure!(!host.is_empty() && !user.is_empty(), "the URI must name a user and a host");
+        let (host, port) = host_port::split(address, Some(3306))
+            .context("the host is missing, or the port is not valid")?;
+        ensure!(!user.is_empty(), "the URI must name a user");
         Ok(Self { host: host.into(), port, user: user.into(), password })
     }
 

@@ -4,7 +4,7 @@ use crate::config::MANAGER_ID;
 use anyhow::{Context, Result, ensure};
 use sempre_member::{Config, MemberDir};
 use sempre_model::{
-    MemberKind,
+    MemberKind, host_port,
     ndb::{DataNodeId, Place},
 };
 use sempre_mysql::{Flavour, Installation};
@@ -150,11 +150,8 @@ pub fn errors(output: &str) -> String {
 
 /// The options with which a node finds the management node, and proves that it may connect.
 pub fn connection(manager: &Place, tls_dir: &Path, id: usize) -> Vec<String> {
-    let Place { host, port, .. } = manager;
-    let address =
-        if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") };
     vec![
-        format!("--ndb-connectstring={address}"),
+        format!("--ndb-connectstring={}", host_port::join(&manager.host, manager.port)),
         format!("--ndb-nodeid={id}"),
         format!("--ndb-tls-search-path={}", tls_dir.display()),
         "--ndb-mgm-tls=strict".into(),

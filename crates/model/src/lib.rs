@@ -46,6 +46,7 @@ pub mod feature;
 pub mod group;
 pub mod guard;
 pub mod hold;
+pub mod host_port;
 pub mod ids;
 pub mod incarnation;
 pub mod integrity;

@@ -171,10 +171,8 @@ impl ReplicaSetView {
 impl Member {
     /// The `host:port` of the database on each network, in MongoDB's notation.
     pub fn database_hosts(&self) -> impl Iterator<Item = String> {
-        self.paths.iter().map(|path| match path.host.to_ascii_lowercase() {
-            host if host.contains(':') => format!("[{host}]:{}", self.ports.database),
-            host => format!("{host}:{}", self.ports.database),
-        })
+        let hosts = self.paths.iter().map(|path| path.host.to_ascii_lowercase());
+        hosts.map(|host| crate::host_port::join(&host, self.ports.database))
     }
 
     /// Whether `host` is one of [`Self::database_hosts`].

@@ -185,11 +185,7 @@ pub fn fingerprint_of_pem(cert_pem: &str) -> Result<String, CertError> {
 }
 
 pub(crate) fn fingerprint(der: &[u8]) -> String {
-    hex(&Sha256::digest(der))
-}
-
-pub(crate) fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|b| format!("{b:02x}")).collect()
+    hex::encode(Sha256::digest(der))
 }
 
 pub(crate) fn der_of_pem(

@@ -1,7 +1,7 @@
 //! Join tokens. A token lets a new node find the cluster, verify it, and authenticate once.
 
-use crate::authority::hex;
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
+use sempre_model::host_port;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 use std::{fmt, str::FromStr};
@@ -51,7 +51,7 @@ pub enum BadToken {
 impl JoinToken {
     /// A new token with a fresh secret.
     pub fn new(addresses: Vec<String>, ca_fingerprint: &str) -> Self {
-        let secret = hex(&rand::random::<[u8; 32]>());
+        let secret = hex::encode(rand::random::<[u8; 32]>());
         Self { addresses, ca_fingerprint: ca_fingerprint.to_owned(), secret }
     }
 
@@ -92,7 +92,7 @@ impl FromStr for SiteToken {
 
 /// SHA-256 of a token's secret, hexadecimal.
 pub fn hash_secret(secret: &str) -> String {
-    hex(&Sha256::digest(secret.as_bytes()))
+    hex::encode(Sha256::digest(secret.as_bytes()))
 }
 
 impl fmt::Display for JoinToken {
@@ -152,11 +152,8 @@ impl FromStr for JoinToken {
 
 /// `host:port`, `1.2.3.4:port` or `[::1]:port`.
 fn split(address: &str) -> Option<(String, u16)> {
-    let (host, port) = address.rsplit_once(':')?;
-    let bare = host.strip_prefix('[').and_then(|h| h.strip_suffix(']')).unwrap_or(host);
-    let port = port.parse().ok().filter(|port| *port != 0)?;
-    let fits = !bare.is_empty() && !bare.chars().any(|c| c.is_whitespace() || c.is_control());
-    fits.then(|| (bare.to_owned(), port))
+    let (host, port) = host_port::split(address, None)?;
+    (!host.chars().any(|c| c.is_whitespace() || c.is_control())).then(|| (host.to_owned(), port))
 }
 
 #[cfg(test)]

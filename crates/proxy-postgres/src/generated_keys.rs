@@ -15,6 +15,7 @@ use crate::{
     },
     exchange::{Exchange, ExchangeError},
 };
+use postgres_protocol::escape::escape_identifier;
 use sempre_model::{
     Generation, MemberId,
     replay::{ReplayFailure, SequenceValue},
@@ -151,15 +152,15 @@ pub(crate) async fn force(
         return Ok(Ok(None));
     }
     let sequences: Vec<u32> = kept.keys().filter_map(|at| columns[*at].sequence).collect();
-    let (name, mut batch) = (identifier(name), Batch::default());
+    let (name, mut batch) = (escape_identifier(name), Batch::default());
     let drop = if matches!(source, KeySource::Sequence(_)) {
         batch.add(&format!("create temporary sequence {name} minvalue {}", kept[&0][0]), &[]);
         format!("drop sequence pg_temp.{name}")
     } else {
-        let schema = identifier(&first.schema);
+        let schema = escape_identifier(&first.schema);
         batch.add(&format!("create temporary view {name} as select * from {schema}.{name}"), &[]);
         for (at, values) in kept {
-            let (column, kind) = (identifier(&columns[at].name), &columns[at].kind);
+            let (column, kind) = (escape_identifier(&columns[at].name), &columns[at].kind);
             let (values, row) = (catalog::array(values.into_iter()), format!("'sempre.row_{at}'"));
             batch.add(&format!("select pg_catalog.set_config({row}, '0', true)"), &[]);
             let default = format!(
@@ -227,8 +228,4 @@ fn as_text(bytes: &[u8], kind: &str) -> Option<String> {
         }
         _ => std::str::from_utf8(bytes).ok()?.to_owned(),
     })
-}
-
-fn identifier(name: &str) -> String {
-    format!("\"{}\"", name.replace('"', "\"\""))
 }

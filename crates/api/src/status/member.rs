@@ -3,7 +3,7 @@
 use crate::{snapshot::Snapshot, status::MemberState};
 use sempre_decide::leader::TARGET_DELAY_MAX_MS;
 use sempre_model::{
-    FeatureLevel, GroupView, Member, MemberId, MemberKind, Phase, Tags,
+    FeatureLevel, GroupView, Member, MemberId, MemberKind, Phase, Tags, host_port,
     observation::{Database, DiskState, ProcessState, Role},
     restart::ScheduledRestart,
 };
@@ -199,11 +199,6 @@ pub(super) fn accepts_writes(database: &Database) -> bool {
         && database.not_writable.is_none()
 }
 
-/// Formats `host` for a URL, with brackets around an IPv6 address.
-pub(crate) fn url_host(host: &str) -> String {
-    if host.contains(':') { format!("[{host}]") } else { host.to_owned() }
-}
-
 pub(crate) fn member_status(snapshot: &Snapshot, member: &Member) -> MemberStatus {
     let name = &member.name;
     let record = &*snapshot.record;
@@ -218,8 +213,8 @@ pub(crate) fn member_status(snapshot: &Snapshot, member: &Member) -> MemberStatu
         state: state(snapshot, member, database),
         age_ms: seen.map(|seen| seen.age_ms),
         in_sync_set: record.sync.members.contains(name),
-        address: is_data.then(|| format!("{}:{}", url_host(host), member.ports.database)),
-        rest: format!("http://{}:{}", url_host(host), member.ports.rest),
+        address: is_data.then(|| host_port::join(host, member.ports.database)),
+        rest: format!("http://{}", host_port::join(host, member.ports.rest)),
         paths: paths(snapshot, member),
         database: database.filter(|_| is_data).map(|d| database_status(snapshot, name, d)),
         arbiter: database.filter(|_| !is_data).map(|d| database_status(snapshot, name, d)),

@@ -10,7 +10,7 @@ use super::{
     search_path,
     table::recomputed,
 };
-use crate::table_name::identifier;
+use postgres_protocol::escape::escape_identifier;
 use sempre_backup_jobs::Result;
 use std::{
     hash::{BuildHasher, RandomState},
@@ -37,7 +37,7 @@ pub(super) async fn copy(
 ) -> Result<u64> {
     notes.extend(omissions(&private.of(database)).await?);
     let key = RandomState::new().hash_one(database) >> 1;
-    let (temporary, old) = (format!("{PREFIX}{key:016x}"), identifier(database));
+    let (temporary, old) = (format!("{PREFIX}{key:016x}"), escape_identifier(database));
     let other = private.of(if database == "postgres" { "template1" } else { "postgres" });
     other
         .execute(&format!(
@@ -66,7 +66,7 @@ pub(super) async fn copy(
     }
     let rows = loaded.map_err(load_failed)?;
     loader
-        .execute(&format!("ALTER DATABASE {temporary} RENAME TO {};", identifier(live.name)))
+        .execute(&format!("ALTER DATABASE {temporary} RENAME TO {};", escape_identifier(live.name)))
         .await?;
     unfinished.name = None;
     Ok(rows)

@@ -1,10 +1,8 @@
 //! The primary of the running cluster, and the name that the restored object gets there.
 
 use super::client::Client;
-use crate::{
-    PostgresServer,
-    table_name::{TableName, literal},
-};
+use crate::{PostgresServer, table_name::TableName};
+use postgres_protocol::escape::escape_literal;
 use sempre_backup_jobs::{Error, Result};
 use sempre_postgres::Session;
 
@@ -30,7 +28,7 @@ impl Live<'_> {
 
     async fn has_database(&self, name: &str) -> Result<bool> {
         self.client
-            .exists(&format!("FROM pg_database WHERE datname::text = {}", literal(name)))
+            .exists(&format!("FROM pg_database WHERE datname::text = {}", escape_literal(name)))
             .await
     }
 
@@ -51,7 +49,7 @@ impl Live<'_> {
             )));
         }
         let client = self.client.of(database);
-        let (name, qualified) = (literal(table), "nspname || '.'");
+        let (name, qualified) = (escape_literal(table), "nspname || '.'");
         // The schema that `--table` names, or else the only one that has such a table now.
         let schemas = client
             .texts(&format!(
@@ -106,7 +104,7 @@ pub(super) async fn publications(client: &Client, schema: &str) -> Result<Vec<St
         query += &format!(
             " OR EXISTS (SELECT FROM pg_publication_namespace JOIN pg_namespace n ON n.oid = pnnspid \
              WHERE pnpubid = p.oid AND nspname = {})",
-            literal(schema)
+            escape_literal(schema)
         );
     }
     client.texts(&query).await
@@ -114,7 +112,8 @@ pub(super) async fn publications(client: &Client, schema: &str) -> Result<Vec<St
 
 /// The names that a new relation in a schema cannot have.
 pub(super) async fn names_in(client: &Client, schema: &str) -> Result<Vec<String>> {
-    let schema = format!("(SELECT oid FROM pg_namespace WHERE nspname = {})", literal(schema));
+    let schema =
+        format!("(SELECT oid FROM pg_namespace WHERE nspname = {})", escape_literal(schema));
     let query = format!(
         "SELECT relname FROM pg_class WHERE relnamespace = {schema} \
          UNION SELECT typname FROM pg_type WHERE typnamespace = {schema} AND typarray <> 0"

@@ -6,9 +6,9 @@ use crate::{
     find::find,
     replay::{Mode, Replay},
     restore::Prepared,
-    table_name::{identifier, literal},
     work::Work,
 };
+use postgres_protocol::escape::{escape_identifier, escape_literal};
 use sempre_backup::{Backup, Progress};
 use sempre_backup_jobs::{
     Error, Result,
@@ -44,7 +44,7 @@ impl Private {
         progress: Arc<Progress>,
     ) -> Result<Self> {
         let mut private = Self::start(&restore, "first", &progress).await?;
-        let row = format!("FROM pg_database WHERE datname::text = {}", literal(database));
+        let row = format!("FROM pg_database WHERE datname::text = {}", escape_literal(database));
         let is_half_dropped =
             format!("{row} AND (datconnlimit = -2 OR pg_database_size(oid) IS NULL)");
         if private.client.exists(&is_half_dropped).await? {
@@ -64,7 +64,7 @@ impl Private {
             client
                 .execute(&format!(
                     "ALTER DATABASE {} ALLOW_CONNECTIONS true;",
-                    identifier(database)
+                    escape_identifier(database)
                 ))
                 .await?;
         }

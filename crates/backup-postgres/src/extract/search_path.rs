@@ -43,7 +43,7 @@ pub(super) async fn set(dump: &Path, client: &Client, schemas: Schemas) -> Resul
     );
     let path = [vec!["pg_catalog".to_owned()], client.texts(&listed).await?].concat().join(", ");
     // The script has the database's encoding.
-    let hex = String::from_iter(path.bytes().map(|byte| format!("{byte:02x}")));
+    let hex = hex::encode(&path);
     let line = format!(
         "SELECT set_config('search_path', convert_from(decode('{hex}', 'hex'), 'UTF8'), false);\n"
     );

@@ -5,7 +5,8 @@ use super::{
     live::{Live, load_failed, names_in, publications},
     search_path,
 };
-use crate::table_name::{TableName, identifier, literal};
+use crate::table_name::TableName;
+use postgres_protocol::escape::{escape_identifier, escape_literal};
 use sempre_backup_jobs::{Error, Result};
 use serde::Deserialize;
 use std::{ffi::OsString, os::unix::ffi::OsStringExt, path::Path};
@@ -46,8 +47,8 @@ pub(super) async fn copy(
     let new = live.new_table(&client, &table.name.schema).await?;
     let relations = prepare(private, &table, notes).await?;
     let taken: Vec<String> =
-        names_in(&client, &new.schema).await?.iter().map(|name| literal(name)).collect();
-    let (schema, name) = (literal(&new.schema), literal(&new.name));
+        names_in(&client, &new.schema).await?.iter().map(|name| escape_literal(name)).collect();
+    let (schema, name) = (escape_literal(&new.schema), escape_literal(&new.name));
     let call = format!(
         "SELECT note FROM pg_temp.separate({}::oid, ARRAY({relations}), {schema}, {name}, ARRAY[{}]::text[]) note",
         table.oid,
@@ -61,10 +62,10 @@ pub(super) async fn copy(
     if !client.exists(&format!("FROM pg_namespace WHERE nspname = {schema}")).await? {
         let owner =
             format!("SELECT pg_get_userbyid(nspowner) FROM pg_namespace WHERE nspname = {schema}");
-        let owner = identifier(&private.texts(&owner).await?.concat());
+        let owner = escape_identifier(&private.texts(&owner).await?.concat());
         before.push(format!(
             "--command=CREATE SCHEMA {} AUTHORIZATION {owner}",
-            identifier(&new.schema)
+            escape_identifier(&new.schema)
         ));
         notes.push(format!(
             "schema `{}` no longer existed and was created, without its privileges",
@@ -105,7 +106,7 @@ async fn look_up(private: &Client, wanted: &str) -> Result<Table> {
          FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace \
          WHERE c.oid >= 16384 AND relpersistence <> 't' AND relkind IN ('r', 'p', 'v', 'm', 'f', 'S') \
            AND strpos(replace({}, '\"', ''), replace(relname, '\"', '')) > 0",
-        literal(wanted)
+        escape_literal(wanted)
     );
     let mut tables: Vec<Table> = private.rows("", &query).await?;
     tables.retain(|table| table.name.spellings().iter().any(|spelling| spelling == wanted));

@@ -5,8 +5,9 @@ use crate::{
     terminal::fail::{Fail, read_option_file, unusable_file},
 };
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
-use sempre_model::backup::{
-    BackupKey, Bucket, BucketService, ServerLocation, SftpLocation, StoreAt,
+use sempre_model::{
+    backup::{BackupKey, Bucket, BucketService, ServerLocation, SftpLocation, StoreAt},
+    host_port,
 };
 use std::path::Path;
 
@@ -45,15 +46,14 @@ fn sftp(text: &str) -> Option<SftpLocation> {
     let text = text.strip_prefix("sftp://").unwrap_or(text);
     let (server, path) = text.split_at(text.find('/')?);
     let (user, address) = server.trim_end_matches(':').rsplit_once('@')?;
-    let (host, port) =
-        address.rsplit_once(':').filter(|_| !address.ends_with(']')).unwrap_or((address, "22"));
-    let (user, host) = (user.to_owned(), host.trim_matches(['[', ']']).to_owned());
+    let (host, port) = host_port::split(address, Some(22))?;
+    let (user, host) = (user.to_owned(), host.to_owned());
     let is_word =
         |it: &str| !it.is_empty() && !it.starts_with('-') && !it.contains(char::is_whitespace);
     (is_word(&user) && is_word(&host)).then_some(SftpLocation {
         user,
         host,
-        port: port.parse().ok()?,
+        port,
         path: path.into(),
         ..SftpLocation::default()
     })

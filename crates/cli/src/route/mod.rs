@@ -12,7 +12,7 @@ use rustls::ClientConfig;
 use sempre_agent::routing::view;
 use sempre_api::{ApiError, ApiServer, codes, metrics::render_routing, serve_metrics};
 use sempre_engine::{Reader, RouteOptions};
-use sempre_model::Engine;
+use sempre_model::{Engine, host_port};
 use sempre_net::https_client_by;
 use sempre_route::{ClusterWatcher, Listen, Mode, PoolMode, RouteError, Router, Threads};
 use std::{
@@ -215,8 +215,6 @@ fn split(text: &str) -> Result<(String, u16), Fail> {
             "Name the members' REST addresses, such as 10.0.0.1:8008.",
         )
     };
-    let (host, port) = text.trim().rsplit_once(':').ok_or_else(bad)?;
-    let host = host.trim_start_matches('[').trim_end_matches(']');
-    let port: u16 = port.parse().map_err(|_| bad())?;
-    if host.is_empty() || port == 0 { Err(bad()) } else { Ok((host.to_owned(), port)) }
+    let (host, port) = host_port::split(text.trim(), None).ok_or_else(bad)?;
+    Ok((host.to_owned(), port))
 }

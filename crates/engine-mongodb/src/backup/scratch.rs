@@ -6,6 +6,7 @@ use crate::{
     settings::{self, Settings, pairs},
 };
 use anyhow::{Context, Result};
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_encode};
 use std::{
     fs::{self, Permissions},
     os::unix::fs::PermissionsExt,
@@ -93,12 +94,9 @@ impl Scratch {
 
     /// The connection string for MongoDB's tools and drivers.
     pub fn uri(&self) -> String {
-        let escape = |byte: &u8| match byte.is_ascii_alphanumeric() || b".-_".contains(byte) {
-            true => char::from(*byte).to_string(),
-            false => format!("%{byte:02X}"),
-        };
-        let host: String =
-            self.socket().as_os_str().as_encoded_bytes().iter().map(escape).collect();
+        const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'.').remove(b'-').remove(b'_');
+        let socket = self.socket();
+        let host = percent_encode(socket.as_os_str().as_encoded_bytes(), ESCAPED);
         format!("mongodb://{host}/")
     }
 

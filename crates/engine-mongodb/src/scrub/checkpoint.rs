@@ -125,10 +125,7 @@ struct FileCheckpoint {
 /// The checkpoints in the configuration of a file, oldest first. `None` for an unknown format.
 fn checkpoints_in(configuration: &str) -> Option<Vec<FileCheckpoint>> {
     let parse = |rest: &str| {
-        let hex = rest.split('"').next()?;
-        let pairs = (0..hex.len()).step_by(2);
-        let bytes = pairs.map(|at| u8::from_str_radix(hex.get(at..at + 2)?, 16).ok());
-        let bytes: Vec<u8> = bytes.collect::<Option<_>>()?;
+        let bytes = hex::decode(rest.split('"').next()?).ok()?;
         let mut packed = Packed(&bytes);
         packed.byte().filter(|version| *version == 1)?;
         let (root, used, free) = (packed.address()?, packed.address()?, packed.address()?);

@@ -45,7 +45,7 @@ impl OwnAccounts {
 
 fn statement(user: &[u8]) -> String {
     // The name is hex-encoded to prevent SQL injection.
-    let name: String = user.iter().map(|byte| format!("{byte:02X}")).collect();
+    let name = hex::encode_upper(user);
     format!(
         "SELECT plugin,authentication_string FROM mysql.user WHERE User=CONVERT(X'{name}' USING utf8mb4)"
     )

@@ -14,20 +14,13 @@ pub(crate) struct Id(pub(crate) [u8; 32]);
 
 impl Id {
     pub(crate) fn parse(text: &str) -> Option<Self> {
-        let (pairs, []) = text.as_bytes().as_chunks::<2>() else { return None };
-        let (pairs, mut id) = (<&[[u8; 2]; 32]>::try_from(pairs).ok()?, Self::default());
-        for (byte, pair) in id.0.iter_mut().zip(pairs) {
-            let [high, low] = pair.map(|digit| char::from(digit).to_digit(16));
-            *byte = (high? * 16 + low?) as u8;
-        }
-        Some(id)
+        hex::FromHex::from_hex(text).ok().map(Self)
     }
 }
 
 impl fmt::Display for Id {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let halves = self.0.as_chunks().0;
-        halves.iter().try_for_each(|half| write!(f, "{:032x}", u128::from_be_bytes(*half)))
+        f.write_str(&hex::encode(self.0))
     }
 }
 

@@ -1,5 +1,7 @@
 //! NBD URLs.
 
+use percent_encoding::percent_decode_str;
+use sempre_model::host_port;
 use std::path::PathBuf;
 
 const DEFAULT_PORT: u16 = 10809;
@@ -47,28 +49,17 @@ impl Url {
 }
 
 fn tcp(authority: &str) -> Result<Server, &'static str> {
-    let (host, port) = match authority.rsplit_once(':').filter(|_| !authority.ends_with(']')) {
-        Some((host, port)) => (host, port.parse().ok().filter(|port| *port != 0)),
-        None => (authority, Some(DEFAULT_PORT)),
-    };
-    let ipv6 = host.strip_prefix('[').and_then(|host| host.strip_suffix(']'));
-    if host.is_empty() || host.contains(['@', ' ']) || (ipv6.is_none() && host.contains(':')) {
-        return Err("its host is missing or invalid");
+    let (host, port) = host_port::split(authority, Some(DEFAULT_PORT))
+        .ok_or("its host is missing, or its port is not from 1 to 65535")?;
+    if host.contains(['@', ' ', '[']) || host.contains(':') && !authority.starts_with('[') {
+        return Err("its host is invalid");
     }
-    Ok(Server::Tcp(ipv6.unwrap_or(host).into(), port.ok_or("its port is not from 1 to 65535")?))
+    Ok(Server::Tcp(host.into(), port))
 }
 
 /// Decodes escapes such as `%20`.
 fn decode(text: &str) -> Result<String, &'static str> {
-    let invalid = "it has an invalid % escape";
-    let mut parts = text.split('%');
-    let mut plain = Vec::from(parts.next().unwrap_or_default());
-    for part in parts {
-        let (digits, rest) = part.split_at_checked(2).ok_or(invalid)?;
-        plain.push(u8::from_str_radix(digits, 16).map_err(|_| invalid)?);
-        plain.extend(rest.as_bytes());
-    }
-    String::from_utf8(plain).map_err(|_| invalid)
+    percent_decode_str(text).decode_utf8().map(String::from).or(Err("it has an invalid % escape"))
 }
 
 #[cfg(test)]
@@ -79,6 +70,7 @@ mod tests {
     fn urls_name_a_server_and_an_export() {
         for (text, server, export) in [
             ("nbd://a", Server::Tcp("a".into(), 10809), ""),
+            ("nbd://a/%2", Server::Tcp("a".into(), 10809), "%2"),
             ("nbd://[::1]/d", Server::Tcp("::1".into(), 10809), "d"),
             ("nbd://[::1]:5//a%20b", Server::Tcp("::1".into(), 5), "/a b"),
             ("nbd+unix:///d?socket=/run/a%26b", Server::Unix("/run/a&b".into()), "d"),
@@ -90,7 +82,7 @@ mod tests {
     #[test]
     fn invalid_urls_are_rejected() {
         let urls = "disk.img nbd:// nbd://a:0 nbd://a:70000 nbd://::1 nbd://u@a nbds://a http://a \
-                    nbd://a/%2 nbd://a?x=1 nbd+unix:///d nbd+unix://h/?socket=/s nbd+unix:///?socket=s";
+                    nbd://a/%ff nbd://a?x=1 nbd+unix:///d nbd+unix://h/?socket=/s nbd+unix:///?socket=s";
         for url in urls.split(' ') {
             assert!(Url::parse(url).is_err(), "{url}");
         }

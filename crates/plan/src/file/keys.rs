@@ -1,7 +1,7 @@
 //! Reads the keys of one TOML table, and collects a message for each problem.
 
 use sempre_api::units::parse_ms;
-use sempre_model::{MemberId, policy::nearest};
+use sempre_model::{MemberId, host_port, policy::nearest};
 use std::{
     net::Ipv6Addr,
     path::{Path, PathBuf},
@@ -140,15 +140,13 @@ impl<'a> Keys<'a> {
 
     pub fn address(&mut self, key: &'static str) -> Option<String> {
         self.line(key, "\"HOST:PORT\", such as \"10.0.0.5:8080\" or \"[::1]:8080\"", |text| {
-            let (host, port) = text.rsplit_once(':')?;
-            let is_host = match host.strip_prefix('[').and_then(|host| host.strip_suffix(']')) {
-                Some(host) => host.parse::<Ipv6Addr>().is_ok(),
-                None => {
-                    let is_allowed = |c: char| c.is_ascii_alphanumeric() || "-._".contains(c);
-                    (1..=NAME_MAX).contains(&host.len()) && host.chars().all(is_allowed)
-                }
+            let (host, _) = host_port::split(text, None)?;
+            let is_allowed = |c: char| c.is_ascii_alphanumeric() || "-._".contains(c);
+            let is_host = match text.starts_with('[') {
+                true => host.parse::<Ipv6Addr>().is_ok(),
+                false => host.len() <= NAME_MAX && host.chars().all(is_allowed),
             };
-            (is_host && port.parse::<u16>().ok()? > 0).then(|| text.to_owned())
+            is_host.then(|| text.to_owned())
         })
     }
 

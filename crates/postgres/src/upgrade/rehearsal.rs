@@ -5,6 +5,7 @@
 
 use super::{Facts, Upgrade, check::output};
 use crate::{Result, Settings};
+use postgres_protocol::escape::escape_identifier;
 use serde::Deserialize;
 use std::{
     path::PathBuf,
@@ -38,11 +39,6 @@ struct Contents {
     relations: Vec<(String, String)>,
 }
 
-/// A pattern of `pg_dump` that matches only this name.
-fn pattern(name: &str) -> String {
-    format!("\"{}\"", name.replace('"', "\"\""))
-}
-
 impl Upgrade {
     /// After [`Self::check`], runs `pg_upgrade` on a copy of the schema. Returns its duration.
     /// `step` receives the progress.
@@ -63,7 +59,7 @@ impl Upgrade {
             let contents: Contents = serde_json::from_str(&output(psql, "").await?)
                 .map_err(|error| self.refuse(format!("database {database}: {error}")))?;
             if contents.relations.len() > contents.part_size {
-                dumpall.arg(format!("--exclude-database={}", pattern(database)));
+                dumpall.arg(format!("--exclude-database={}", escape_identifier(database)));
                 self.dump_in_parts(database, &contents, password, &mut files).await?;
             }
             large_objects.push((database, contents.large_objects));
@@ -106,7 +102,7 @@ impl Upgrade {
     ) -> Result<()> {
         let others = vec!["--create".to_owned(), "--exclude-table=*.*".to_owned()];
         let table = |(schema, name): &(String, String)| {
-            format!("--table={}.{}", pattern(schema), pattern(name))
+            format!("--table={}.{}", escape_identifier(schema), escape_identifier(name))
         };
         let parts = contents.relations.chunks(contents.part_size.max(1));
         let mut parts: Vec<Vec<String>> = parts.map(|p| p.iter().map(table).collect()).collect();

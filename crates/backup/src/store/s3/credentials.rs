@@ -40,7 +40,7 @@ impl StaticKey {
     pub fn parse(text: &str, profile: Option<&str>) -> Result<Self, String> {
         let mut section = "";
         let mut lines = Vec::new();
-        for line in text.trim_start_matches('\u{feff}').lines().map(str::trim) {
+        for line in text.lines().map(str::trim) {
             if let Some((name, _)) = line.strip_prefix('[').and_then(|rest| rest.split_once(']')) {
                 section = name.strip_prefix("profile ").unwrap_or(name).trim();
             } else if let Some((name, value)) = line.split_once('=') {
@@ -144,7 +144,7 @@ impl CredentialProvider for Credentials {
         let (path, key) = match self {
             Self::Key(key) => (String::new(), Ok(key.clone())),
             Self::Profile { file, name } => {
-                let text = std::fs::read_to_string(file).map_err(|error| error.to_string());
+                let text = sempre_fs_util::read_input(file).map_err(|error| error.to_string());
                 (
                     file.display().to_string(),
                     text.and_then(|text| StaticKey::parse(&text, Some(name))),
@@ -164,7 +164,7 @@ mod tests {
 
     #[test]
     fn profiles_are_never_mixed() {
-        let text = "\u{feff}[other]\r\naws_access_key_id = A\r\naws_secret_access_key = a\r\n\
+        let text = "[other]\r\naws_access_key_id = A\r\naws_secret_access_key = a\r\n\
             aws_session_token = t==\r\n[default]\r\n# aws_session_token = old\r\n\
             AWS_ACCESS_KEY_ID=B\r\naws_secret_access_key=TOPSECRET\r\n[half]\naws_access_key_id = C";
         let read = |profile| StaticKey::parse(text, profile).map(|key| (key.id, key.token));

@@ -9,7 +9,12 @@ use object_store::{
     aws::AwsAuthorizer,
     client::{HttpClient, HttpRequestBody},
 };
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::{Deserialize, de::DeserializeOwned};
+
+/// The characters that a signed request escapes in its path.
+static ESCAPED: AsciiSet =
+    NON_ALPHANUMERIC.remove(b'/').remove(b'-').remove(b'.').remove(b'_').remove(b'~');
 
 const DAY_MS: u64 = 24 * 3600 * 1000;
 
@@ -125,11 +130,7 @@ impl S3 {
 
     async fn signed_get(&self, path: &str, query: &str) -> super::Tried<(StatusCode, Bytes)> {
         let failed = |source| object_store::Error::Generic { store: "S3", source };
-        let encode = |byte: u8| match byte.is_ascii_alphanumeric() || b"/-._~".contains(&byte) {
-            true => char::from(byte).to_string(),
-            false => format!("%{byte:02X}"),
-        };
-        let path: String = path.bytes().map(encode).collect();
+        let path = utf8_percent_encode(path, &ESCAPED).to_string();
         let Some(SignedClient { http, url, region, credentials }) = self.signed.as_deref() else {
             return Ok((StatusCode::NOT_IMPLEMENTED, Bytes::new()));
         };

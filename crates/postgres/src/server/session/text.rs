@@ -1,6 +1,7 @@
 //! Parameters and results of the simple query protocol, the only protocol that a walsender accepts.
 
 use crate::{Error, Result};
+use postgres_protocol::escape::escape_literal;
 use sempre_model::ids::Lsn;
 use std::fmt::Display;
 use tokio_postgres::SimpleQueryRow;
@@ -65,9 +66,7 @@ impl Column for bool {
 
 impl Column for Vec<u8> {
     fn parse(text: &str) -> Option<Self> {
-        let digit = |byte: &u8| char::from(*byte).to_digit(16).map(|digit| digit as u8);
-        let pairs = text.strip_prefix("\\x")?.as_bytes().chunks(2);
-        pairs.map(|pair| Some(digit(pair.first()?)? << 4 | digit(pair.get(1)?)?)).collect()
+        hex::decode(text.strip_prefix("\\x")?).ok()
     }
 }
 
@@ -89,19 +88,14 @@ pub(super) fn bind(sql: &str, parameters: &[&dyn Parameter]) -> String {
     for part in parts {
         let number = part.chars().next().and_then(|c| c.to_digit(10));
         match number.and_then(|n| parameters.get((n as usize).checked_sub(1)?)) {
-            Some(parameter) => bound.extend([constant(parameter.text()).as_str(), &part[1..]]),
+            Some(parameter) => {
+                let constant = parameter.text().map(|text| escape_literal(&text));
+                bound.extend([constant.as_deref().unwrap_or("NULL"), &part[1..]]);
+            }
             None => bound.extend(["$", part]),
         }
     }
     bound
-}
-
-/// An escape string constant means the same with any `standard_conforming_strings`.
-fn constant(text: Option<String>) -> String {
-    match text {
-        Some(text) => format!("E'{}'", text.replace('\\', "\\\\").replace('\'', "''")),
-        None => "NULL".to_owned(),
-    }
 }
 
 /// The error for a result that does not have the expected form.
@@ -137,7 +131,7 @@ mod tests {
     #[test]
     fn parameters_stay_text() {
         let bound = bind("SELECT $1, $2::int, $1, $$3$$", &[&r"a\'; $2 --", &None::<i32>]);
-        assert_eq!(bound, r"SELECT E'a\\''; $2 --', NULL::int, E'a\\''; $2 --', $$3$$");
+        assert_eq!(bound, r"SELECT  E'a\\''; $2 --', NULL::int,  E'a\\''; $2 --', $$3$$");
     }
 
     #[test]
