@@ -45,6 +45,7 @@ pub use repair::restored::{Staged, mark_restored};
 pub use repair::saved_copy::is_disk_full;
 pub use replication::acknowledge::{Credentials, SourcePosition};
 pub use replication::commit_markers::CommitMarkers;
+pub use replication::events::{Event, Events};
 pub use replication::gtid_set::Set;
 pub use replication::outsiders::ACCOUNTS_WITH_UNDO;
 pub use replication::reconnect::Receiver;

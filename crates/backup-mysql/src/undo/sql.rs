@@ -73,13 +73,6 @@ pub(super) fn tokens_in(sql: &[u8], dialect: Dialect) -> Vec<Token<'_>> {
     found
 }
 
-/// A string literal.
-pub(super) fn text(value: &str) -> String {
-    let mut literal = Vec::new();
-    push_text(&mut literal, value.as_bytes());
-    String::from_utf8_lossy(&literal).into_owned()
-}
-
 /// Appends a string literal without the control characters that a command-line client changes.
 pub(super) fn push_text(sql: &mut Vec<u8>, value: &[u8]) {
     sql.push(b'\'');
@@ -126,8 +119,10 @@ mod tests {
     #[test]
     fn quoted_names_and_values_are_single_tokens() {
         let odd = "a`b'; -- /* \\ \0\n\"é";
-        let sql = format!("{} . {} # end", sempre_mysql::identifier(odd), text(odd));
-        let [quoted, dot, literal] = &tokens(sql.as_bytes(), "")[..] else { panic!("{sql}") };
+        let mut sql = format!("{} . ", sempre_mysql::identifier(odd)).into_bytes();
+        push_text(&mut sql, odd.as_bytes());
+        sql.extend(b" # end");
+        let [quoted, dot, literal] = &tokens(&sql, "")[..] else { panic!("{sql:?}") };
         assert_eq!(quoted.name().unwrap(), odd);
         assert!(dot.is("."));
         assert_eq!(literal.value, odd.as_bytes());

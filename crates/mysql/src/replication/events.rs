@@ -1,4 +1,4 @@
-//! Parses MariaDB's binary logs and relay logs far enough to find transaction boundaries.
+//! Reads the events of a binary log or a relay log, and finds MariaDB's transaction boundaries.
 
 use sempre_wire::my::binlog::{
     Begin, CHECKSUM_BYTES, Gtid, HEADER_BYTES, Header, MAGIC, VERSION, kind, unknown,
@@ -36,10 +36,10 @@ pub(crate) enum Kind {
 }
 
 /// One event.
-pub(crate) struct Event {
+pub struct Event {
     pub(crate) kind: Kind,
     /// The type code.
-    pub(crate) code: u8,
+    pub code: u8,
     /// The id of the originating server.
     pub(crate) server: u32,
     /// The offset of the event.
@@ -49,30 +49,35 @@ pub(crate) struct Event {
 }
 
 /// Reads the events of a log in order.
-pub(crate) struct Events<R> {
+pub struct Events<R> {
     log: BufReader<R>,
     length: u64,
     /// The current offset of `log`.
     position: u64,
     /// The offset of the next event.
     next: u64,
+    /// The log has zeros in place of its magic number, as a crash can leave a new log.
+    pub begins_with_zeros: bool,
 }
 
 impl<R: Read + Seek> Events<R> {
-    pub(crate) fn new(log: R) -> io::Result<Self> {
-        let mut log = BufReader::new(log);
+    /// Checks the first bytes of a log.
+    pub fn new(log: R) -> io::Result<Self> {
+        let mut log = BufReader::with_capacity(256 << 10, log);
         let length = log.seek(SeekFrom::End(0))?;
         log.rewind()?;
-        let mut events = Self { log, length, position: 0, next: MAGIC.len() as u64 };
-        // A crash can leave a new log empty or filled with zeros.
-        if length >= events.next && ![MAGIC, [0; 4]].contains(&events.bytes::<4>()?) {
+        let (next, mut magic) = (MAGIC.len() as u64, MAGIC);
+        if length >= next {
+            log.read_exact(&mut magic)?;
+        }
+        if ![MAGIC, [0; 4]].contains(&magic) {
             return Err(io::Error::other("the log is encrypted or has an unknown format"));
         }
-        Ok(events)
+        Ok(Self { log, length, position: next, next, begins_with_zeros: magic != MAGIC })
     }
 
     /// Returns `None` at the end of the log, which may be a partly written event.
-    pub(crate) fn read(&mut self) -> io::Result<Option<Event>> {
+    pub fn read(&mut self) -> io::Result<Option<Event>> {
         let at = self.next;
         if at + HEADER_BYTES as u64 > self.length {
             return Ok(None);
@@ -108,7 +113,7 @@ impl<R: Read + Seek> Events<R> {
     }
 
     /// Reads all bytes of an event.
-    pub(crate) fn whole(&mut self, event: &Event) -> io::Result<Vec<u8>> {
+    pub fn whole(&mut self, event: &Event) -> io::Result<Vec<u8>> {
         self.go(event.at)?;
         let mut bytes = vec![0; (event.end - event.at) as usize];
         self.log.read_exact(&mut bytes)?;

@@ -7,7 +7,7 @@ use super::{
 };
 use crate::undo::sql::{self, edited};
 use sempre_backup_jobs::{Error, Result};
-use sempre_mysql::{Session, identifier, qualified};
+use sempre_mysql::{Session, identifier, qualified, quoted};
 
 /// The storage engines that keep their rows themselves. A copy of a MERGE or FEDERATED table would
 /// write to the original rows.
@@ -134,7 +134,7 @@ impl Catalog {
         order: &str,
     ) -> Result<Vec<[String; N]>> {
         // The first condition lets the server read one database. It may ignore case and accents.
-        let (name, prefix) = (sql::text(&self.names.database), source.rsplit(' ').next());
+        let (name, prefix) = (quoted(&self.names.database), source.rsplit(' ').next());
         let exact = format!("HEX({}_SCHEMA) = HEX({name})", prefix.unwrap_or_default());
         let from = format!("information_schema.{source}_SCHEMA = {name} AND {exact}");
         select(session, &format!("SELECT {columns} FROM {from} ORDER BY {order}")).await
@@ -188,7 +188,7 @@ impl Catalog {
         let definition = definition(session, &shown).await?;
         let wanted = "TABLE_NAME, COLUMN_NAME, DATA_TYPE, CHARACTER_SET_NAME, \
             GENERATION_EXPRESSION, COLUMN_DEFAULT, EXTRA";
-        let source = format!("COLUMNS WHERE TABLE_NAME = {} AND TABLE", sql::text(&name));
+        let source = format!("COLUMNS WHERE TABLE_NAME = {} AND TABLE", quoted(&name));
         let found: Vec<[String; 7]> =
             self.list(session, wanted, &source, "ORDINAL_POSITION").await?;
         let (mut columns, mut sequence_defaults) = (Vec::new(), Vec::new());

@@ -11,13 +11,10 @@ use super::{
     table::{ADDED_KEY, Changes, ForeignKeys, rewrite, with_engine, with_primary_key},
     uninterrupted,
 };
-use crate::{
-    MysqlServer,
-    undo::{STAGING_PREFIX, sql},
-};
+use crate::{MysqlServer, undo::STAGING_PREFIX};
 use sempre_backup::Progress;
 use sempre_backup_jobs::{Error, Result, ServerSpec};
-use sempre_mysql::{Error::Server, Flavour, Session, identifier, qualified};
+use sempre_mysql::{Error::Server, Flavour, Session, identifier, qualified, quoted};
 use std::time::Duration;
 
 /// The time limit for the removal of an unfinished copy.
@@ -172,7 +169,7 @@ impl<'a> Import<'a> {
 
     /// Notes on the staging objects of other restores.
     async fn leftovers(&self, session: &mut Session) -> Result<Vec<String>> {
-        let pattern = sql::text(&format!("{}%", STAGING_PREFIX.replace('_', "\\_")));
+        let pattern = quoted(&format!("{}%", STAGING_PREFIX.replace('_', "\\_")));
         let query = match self.is_table {
             true => format!("SHOW TABLES FROM {} LIKE {pattern}", identifier(self.database)),
             false => format!("SHOW DATABASES LIKE {pattern}"),

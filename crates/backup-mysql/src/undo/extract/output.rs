@@ -1,9 +1,8 @@
 //! The receiver of the statements that make a copy: the primary, or a dump file.
 
 use super::programs::Program;
-use crate::undo::sql;
 use sempre_backup_jobs::{Error, Result};
-use sempre_mysql::{Flavour, Session};
+use sempre_mysql::{Flavour, Session, quoted};
 use std::path::PathBuf;
 use tokio::{
     fs::File,
@@ -59,8 +58,8 @@ impl Output {
 
     /// Creates a program in the current database, under the settings of its original.
     pub async fn create(&mut self, program: &Program, definition: &[u8]) -> Result<()> {
-        let (mode, collation) = (sql::text(&program.sql_mode), sql::text(&program.collation));
-        let zone = sql::text(program.time_zone.as_deref().unwrap_or("+00:00"));
+        let (mode, collation) = (quoted(&program.sql_mode), quoted(&program.collation));
+        let zone = quoted(program.time_zone.as_deref().unwrap_or("+00:00"));
         let settings = format!("collation_connection = {collation}, time_zone = {zone}");
         self.run(format!("SET sql_mode = {mode}, {settings}")).await?;
         let mut delimiter = ";;".to_owned();
