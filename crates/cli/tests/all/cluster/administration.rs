@@ -1,11 +1,12 @@
 //! Cluster administration: pause, restarts, parameters, reinit and member removal.
 
 use crate::common::{
-    cluster::{Cluster, data, query},
-    until,
+    cluster::{Cluster, data, query, witness},
+    until, words,
     writer::Writer,
 };
 use serde_json::Value;
+use std::os::unix::fs::MetadataExt;
 
 #[test]
 fn while_paused_a_killed_database_is_left_alone() {
@@ -77,24 +78,8 @@ fn parameter_changes_and_restarts_are_ordered_and_reported() {
     }
     assert_eq!(cluster.ok(&["--json", "config", "show"]), before);
     // Values that are valid only in combination are accepted together.
-    cluster.ok(&[
-        "config",
-        "set",
-        "lease_ttl_ms=4s",
-        "heartbeat_ms=300ms",
-        "detect_ms=900ms",
-        "path_detect_ms=700ms",
-        "election_min_ms=700ms",
-    ]);
-    cluster.ok(&[
-        "config",
-        "set",
-        "lease_ttl_ms=2s",
-        "heartbeat_ms=150ms",
-        "detect_ms=500ms",
-        "path_detect_ms=300ms",
-        "election_min_ms=500ms",
-    ]);
+    cluster.ok(&words("config set heartbeat_ms=700 election_min_ms=2000 election_max_ms=2500"));
+    cluster.use_patient_timers();
 
     // For a larger value, the standbys restart first.
     let writer = Writer::start(&cluster.member("m2").read_write(), 0);
@@ -131,11 +116,14 @@ fn parameter_changes_and_restarts_are_ordered_and_reported() {
     cluster.ok(&["restart", "m2"]);
     assert_eq!(show("m2"), "150");
     for name in ["m1", "m2", "m3"] {
-        cluster.until(&format!("{name} is restarted to the new value"), |cluster| {
-            cluster.ok(&["restart", name]);
-            let sql = "show max_connections";
-            (cluster.try_sql(name, sql).ok()? == "120").then_some(())
-        });
+        let end = cluster.sql("m1", "select pg_current_wal_flush_lsn()");
+        cluster.until_sql(
+            name,
+            &format!("select not pg_is_in_recovery() or pg_last_wal_replay_lsn() >= '{end}'"),
+            "t",
+        );
+        cluster.ok(&["restart", name]);
+        cluster.until_sql(name, "show max_connections", "120");
     }
     cluster.until_healthy();
     writer.goes_on();
@@ -167,107 +155,120 @@ fn parameter_changes_and_restarts_are_ordered_and_reported() {
     cluster.has_rows(&writer.stop());
 }
 
+#[test]
+fn members_are_reinitialized_removed_and_rejoined() {
+    let mut cluster = Cluster::start(vec![data("m1"), data("m2"), data("m3")], &[]);
+    let writer = Writer::start(&cluster.member("m1").read_write(), 0);
+
+    // Only an explicit `reinit` replaces the data directory.
+    let inode = |cluster: &Cluster| {
+        let file = cluster.data_dir("m3").join("PG_VERSION");
+        std::fs::metadata(file).map(|m| (m.ino(), m.mtime(), m.mtime_nsec())).ok()
+    };
+    let before = inode(&cluster).unwrap();
+    cluster.refused(&["reinit", "m1", "--yes"], "SEMPRE-0028");
+    cluster.refused(&["reinit", "m9", "--yes"], "SEMPRE-0020");
+    let done = cluster.ok(&["reinit", "m3", "--yes"]);
+    assert_eq!(done, "m3 was cloned again\n");
+    assert!(cluster.postmaster("m3").is_some());
+    cluster.until("m3 was reinitialized", |cluster| {
+        cluster.events_of(&["reinit"]).iter().any(|t| t == "m3 was reinitialized").then_some(())
+    });
+    cluster.until_healthy();
+    assert_ne!(inode(&cluster), Some(before));
+    writer.goes_on();
+
+    // An administrator promotes the standby without sempre.
+    let m3 = cluster.member("m3").direct();
+    // The agent may undo the promotion before the statement returns.
+    if let Err(error) = query(&m3, "select pg_promote()") {
+        assert!(error.contains("terminating connection"), "{error}");
+    }
+    until("it is a standby again", || {
+        (query(&m3, "select pg_is_in_recovery()").ok()? == "t").then_some(())
+    });
+    cluster.until_healthy();
+    writer.goes_on();
+
+    // The quorum is protected: while m2 is down, m3 cannot be removed.
+    cluster.refused(&["remove", "m1", "--yes"], "SEMPRE-0028");
+    cluster.refused(&["remove", "m9", "--yes"], "SEMPRE-0020");
+    cluster.kill_members(&["m2"]);
+    cluster.until_field("/members/1/state", "silent");
+    cluster.refused(&["remove", "m3", "--yes"], "SEMPRE-0029");
+
+    // The dead member is removed, and its host joins as a new member of the same name.
+    writer.goes_on();
+    cluster.ok(&["remove", "m2", "--yes"]);
+    let status = cluster.until_healthy();
+    assert_eq!(
+        (status["members"].as_array().unwrap().len(), &status["raft"]["voters"]),
+        (2, &2.into())
+    );
+    let slots = "select count(*) from pg_replication_slots where slot_name ~ 'm2'";
+    let primary = cluster.member("m1").direct();
+    until("its slot keeps no WAL back any more", || {
+        (query(&primary, slots).ok()? == "0").then_some(())
+    });
+    let token = cluster.ok(&["token"]);
+    cluster.fails("m2", &["join", token.trim()], "holds member m2");
+    // With its old directory, it is refused.
+    cluster.run("m2");
+    cluster.until_logged("m2", "m2 is not a member of this cluster (any more)");
+    assert_eq!(cluster.status().unwrap()["members"].as_array().unwrap().len(), 2);
+    cluster.kill_members(&["m2"]);
+    std::fs::remove_dir_all(&cluster.member("m2").dir).unwrap();
+    cluster.join("m2");
+    assert_eq!(cluster.until_healthy()["raft"]["voters"], 3);
+
+    // A removed standby stops replicating even if its agent never learns of the removal. With
+    // --force, the primary can be removed too.
+    cluster.kill_agent("m3");
+    cluster.ok(&["remove", "m3", "--yes"]);
+    cluster.until_sql(
+        "m1",
+        "select count(*) from pg_stat_replication where application_name = 'm3'",
+        "0",
+    );
+    cluster.kill_members(&["m3"]);
+    std::fs::remove_dir_all(&cluster.member("m3").dir).unwrap();
+    cluster.join("m3");
+    cluster.until_healthy();
+    let acknowledged = writer.stop();
+    cluster.ok_at("m2", &["remove", "m1", "--force", "--yes"]);
+    cluster.until("another is primary", |cluster| {
+        let status = cluster.status_at("m2")?;
+        (status["primary"] != "m1" && status["writable"] == true).then_some(())
+    });
+    cluster.until("the removed one takes no writes", |cluster| {
+        cluster.try_sql("m1", "insert into w values (-1)").err()
+    });
+    cluster.kill_members(&["m1"]);
+    let writer = Writer::start(&cluster.member("m2").read_write(), 1_000_000);
+    let status = cluster.until("two are left, and are whole", |cluster| {
+        let status = cluster.status_at("m2")?;
+        (crate::common::has_no_warnings(&status) && status["raft"]["voters"] == 2).then_some(status)
+    });
+    assert_eq!(status["members"].as_array().unwrap().len(), 2);
+    cluster.has_rows(&acknowledged);
+    cluster.has_rows(&writer.stop());
+}
+
 mod smoke {
     use super::*;
 
     #[test]
-    fn members_are_reinitialized_removed_and_rejoined() {
-        let mut cluster = Cluster::start(vec![data("m1"), data("m2"), data("m3")], &[]);
-        let writer = Writer::start(&cluster.member("m1").read_write(), 0);
+    fn standby_is_reinitialized_and_a_removed_witness_joins_again() {
+        let mut cluster = Cluster::start(vec![data("m1"), data("m2"), witness("w1")], &[]);
+        cluster.sql("m1", "insert into w values (1)");
+        assert_eq!(cluster.ok(&["reinit", "m2", "--yes"]), "m2 was cloned again\n");
+        cluster.until_sql("m2", "select id from w", "1");
 
-        // Only an explicit `reinit` replaces the data directory.
-        let inode = |cluster: &Cluster| {
-            use std::os::unix::fs::MetadataExt;
-            let file = cluster.data_dir("m3").join("PG_VERSION");
-            std::fs::metadata(file).map(|m| (m.ino(), m.mtime(), m.mtime_nsec())).ok()
-        };
-        let before = inode(&cluster).unwrap();
-        cluster.refused(&["reinit", "m1", "--yes"], "SEMPRE-0028");
-        cluster.refused(&["reinit", "m9", "--yes"], "SEMPRE-0020");
-        let done = cluster.ok(&["reinit", "m3", "--yes"]);
-        assert_eq!(done, "m3 was cloned again\n");
-        assert!(cluster.postmaster("m3").is_some());
-        cluster.until("m3 was reinitialized", |cluster| {
-            cluster.events_of(&["reinit"]).iter().any(|t| t == "m3 was reinitialized").then_some(())
-        });
-        cluster.until_healthy();
-        assert_ne!(inode(&cluster), Some(before));
-        writer.goes_on();
-
-        // An administrator promotes the standby without sempre.
-        let m3 = cluster.member("m3").direct();
-        // The agent may undo the promotion before the statement returns.
-        if let Err(error) = query(&m3, "select pg_promote()") {
-            assert!(error.contains("terminating connection"), "{error}");
-        }
-        until("it is a standby again", || {
-            (query(&m3, "select pg_is_in_recovery()").ok()? == "t").then_some(())
-        });
-        cluster.until_healthy();
-        writer.goes_on();
-
-        // The quorum is protected: while m2 is down, m3 cannot be removed.
-        cluster.refused(&["remove", "m1", "--yes"], "SEMPRE-0028");
-        cluster.refused(&["remove", "m9", "--yes"], "SEMPRE-0020");
-        cluster.kill_members(&["m2"]);
-        cluster.until_field("/members/1/state", "silent");
-        cluster.refused(&["remove", "m3", "--yes"], "SEMPRE-0029");
-
-        // The dead member is removed, and its host joins as a new member of the same name.
-        writer.goes_on();
-        cluster.ok(&["remove", "m2", "--yes"]);
-        let status = cluster.until_healthy();
-        assert_eq!(
-            (status["members"].as_array().unwrap().len(), &status["raft"]["voters"]),
-            (2, &2.into())
-        );
-        let slots = "select count(*) from pg_replication_slots where slot_name ~ 'm2'";
-        let primary = cluster.member("m1").direct();
-        until("its slot keeps no WAL back any more", || {
-            (query(&primary, slots).ok()? == "0").then_some(())
-        });
-        let token = cluster.ok(&["token"]);
-        cluster.fails("m2", &["join", token.trim()], "holds member m2");
-        // With its old directory, it is refused.
-        cluster.run("m2");
-        cluster.until_logged("m2", "m2 is not a member of this cluster (any more)");
-        assert_eq!(cluster.status().unwrap()["members"].as_array().unwrap().len(), 2);
-        cluster.kill_members(&["m2"]);
-        std::fs::remove_dir_all(&cluster.member("m2").dir).unwrap();
-        cluster.join("m2");
+        cluster.ok(&["remove", "w1", "--yes"]);
+        cluster.until_field("/raft/voters", 2);
+        cluster.kill_members(&["w1"]);
+        std::fs::remove_dir_all(&cluster.member("w1").dir).unwrap();
+        cluster.join("w1");
         assert_eq!(cluster.until_healthy()["raft"]["voters"], 3);
-
-        // A removed standby stops replicating even if its agent never learns of the removal. With
-        // --force, the primary can be removed too.
-        cluster.kill_agent("m3");
-        cluster.ok(&["remove", "m3", "--yes"]);
-        cluster.until_sql(
-            "m1",
-            "select count(*) from pg_stat_replication where application_name = 'm3'",
-            "0",
-        );
-        cluster.kill_members(&["m3"]);
-        std::fs::remove_dir_all(&cluster.member("m3").dir).unwrap();
-        cluster.join("m3");
-        cluster.until_healthy();
-        let acknowledged = writer.stop();
-        cluster.ok_at("m2", &["remove", "m1", "--force", "--yes"]);
-        cluster.until("another is primary", |cluster| {
-            let status = cluster.status_at("m2")?;
-            (status["primary"] != "m1" && status["writable"] == true).then_some(())
-        });
-        cluster.until("the removed one takes no writes", |cluster| {
-            cluster.try_sql("m1", "insert into w values (-1)").err()
-        });
-        cluster.kill_members(&["m1"]);
-        let writer = Writer::start(&cluster.member("m2").read_write(), 1_000_000);
-        let status = cluster.until("two are left, and are whole", |cluster| {
-            let status = cluster.status_at("m2")?;
-            (crate::common::has_no_warnings(&status) && status["raft"]["voters"] == 2)
-                .then_some(status)
-        });
-        assert_eq!(status["members"].as_array().unwrap().len(), 2);
-        cluster.has_rows(&acknowledged);
-        cluster.has_rows(&writer.stop());
     }
 }

@@ -1,11 +1,13 @@
 //! The wait of a switchover for transactions, and for sessions that cannot migrate.
 
-use crate::common::cluster::{Cluster, data, query};
-use tokio_postgres::{Client, NoTls, error::SqlState};
+use crate::common::{
+    cluster::{Cluster, data, query},
+    writer::connect,
+};
+use tokio_postgres::{Client, error::SqlState};
 
 async fn begins(address: &str, row: i32) -> Client {
-    let (client, connection) = tokio_postgres::connect(address, NoTls).await.unwrap();
-    tokio::spawn(connection);
+    let client = connect(address).await;
     client.batch_execute("set sempre.replay = off").await.unwrap();
     client.batch_execute(&format!("begin; insert into t values ({row})")).await.unwrap();
     client
@@ -15,7 +17,7 @@ async fn begins(address: &str, row: i32) -> Client {
 fn drain_waits_for_short_transactions_and_aborts_long_ones() {
     let cluster = Cluster::start(
         vec![data("m1"), data("m2")],
-        &["drain_timeout_ms=3s", "switchover_wait_ms=0"],
+        &["drain_timeout_ms=8s", "switchover_wait_ms=0"],
     );
     let address = cluster.member("m1").read_write();
     query(&address, "create table t (a int)").unwrap();
@@ -99,12 +101,7 @@ fn clients_resume_when_a_transaction_outlasts_the_pause() {
     // The first step of a forced rolling restart interrupts a transaction on the standby.
     cluster.ok(&["config", "set", "drain_timeout_ms=500ms"]);
     cluster.until_healthy();
-    let report = runtime.block_on(async {
-        let standby = cluster.member("m1").direct();
-        let (client, connection) = tokio_postgres::connect(&standby, NoTls).await.unwrap();
-        tokio::spawn(connection);
-        client
-    });
+    let report = runtime.block_on(connect(&cluster.member("m1").direct()));
     run(&report, "begin");
     let result = cluster.json(&["restart", "--rolling", "--force"]);
     assert_eq!(result["affected"]["transactions"], 1, "{result}");
