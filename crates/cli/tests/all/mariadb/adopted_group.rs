@@ -1,14 +1,15 @@
 //! Adoption of an existing group. The last server keeps its data, and the others are cloned.
 
 use crate::{
-    common::{cluster::Cluster, until},
+    common::{cluster::Cluster, copy_dir, until},
     mariadb::{
         old::{Old, place},
         operations::wait_for_value,
         rig::{EngineSetup, MARIADB, administer, mysql},
     },
+    scenario::database::found,
 };
-use std::{fs, process::Command};
+use std::fs;
 
 /// Only the last server to leave has all transactions, and Galera records which one that was.
 #[test]
@@ -21,8 +22,7 @@ fn galera_cluster_is_adopted_from_its_last_server() {
     let early = last.replace("safe_to_bootstrap: 1", "safe_to_bootstrap: 0");
     assert_ne!(early, last);
     fs::write(&state, early).unwrap();
-    cluster.ok_at("a", &["init", "--engine", "mariadb", "--topology", "group"]);
-    cluster.run("a");
+    found(&mut cluster, &["--engine", "mariadb", "--topology", "group"]);
     cluster.until_status_says("not the last to leave");
 
     fs::write(&state, last).unwrap();
@@ -44,8 +44,7 @@ fn mysql_group_is_adopted_from_its_last_server() {
     ];
     let mut a = last_of_two(&mut cluster, &make, &form);
     // The server is still a member of its group.
-    cluster.ok_at("a", &["init", "--engine", "mysql", "--topology", "group"]);
-    cluster.run("a");
+    found(&mut cluster, &["--engine", "mysql", "--topology", "group"]);
     goes_on(&mut cluster);
     assert!(a.has_ended());
 }
@@ -77,7 +76,7 @@ fn last_of_two(cluster: &mut Cluster, make: &EngineSetup, form: &[&str]) -> Old 
     until("its group takes writes", || a.run("CREATE DATABASE IF NOT EXISTS t").ok());
     a.run("CREATE TABLE t.w (id INT PRIMARY KEY); INSERT INTO t.w VALUES (1)").unwrap();
     a.stop();
-    assert!(Command::new("cp").arg("-a").args([&of_a, &of_b]).status().unwrap().success());
+    copy_dir(&of_a, &of_b);
     a.start(&file);
     until("its group takes writes again", || a.run("REPLACE INTO t.w VALUES (2)").ok());
     a

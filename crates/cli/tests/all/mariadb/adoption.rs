@@ -1,15 +1,16 @@
 //! Adoption of existing MariaDB and MySQL servers with their data.
 
 use crate::{
-    common::cluster::Cluster,
+    common::{cluster::Cluster, copy_dir},
     mariadb::{
         old::{Old, place},
         operations::wait_for_value,
         rig::{EngineSetup, MARIADB, administer, mysql},
     },
+    scenario::database::found,
 };
 use sempre_test_support::user::give;
-use std::{fs, process::Command};
+use std::fs;
 
 #[test]
 fn replicating_mariadb_servers_are_adopted() {
@@ -69,7 +70,7 @@ fn adopted(make: &EngineSetup, log: &str) {
         (b.run("SELECT COUNT(*) FROM t.w").ok()? == "2\n").then_some(())
     });
     b.stop();
-    assert!(Command::new("cp").arg("-a").args([&of_b, &of_c]).status().unwrap().success());
+    copy_dir(&of_b, &of_c);
     let mut c = Old::there(&of_c, make);
     let _ = fs::remove_file(c.data_dir().join("auto.cnf"));
     start(&cluster, &mut c, "c", 9);
@@ -80,8 +81,7 @@ fn adopted(make: &EngineSetup, log: &str) {
     a.run("SET GLOBAL net_retry_count = 7").unwrap();
 
     // The first member adopts the running primary.
-    cluster.ok_at("a", &["init", "--engine", make.name]);
-    cluster.run("a");
+    found(&mut cluster, &["--engine", make.name]);
     cluster.primary_is("a");
     assert!(a.has_ended());
     assert_eq!(administer(&cluster, "a", "SELECT SUM(id) FROM t.w"), "3\n");

@@ -2,7 +2,7 @@
 
 use crate::{
     common::cluster::{Cluster, data, witness},
-    mariadb::rig::{MARIADB, administer, cluster_with},
+    mariadb::rig::{MARIADB, administer, cluster_with, log_end},
 };
 use std::{fs, path::PathBuf};
 
@@ -15,16 +15,8 @@ fn with_archived_row() -> (Cluster, PathBuf) {
     cluster.ok(&["backup", "run"]);
     cluster.kill_members(&["b"]);
     cluster.until_field("/sync/record/k", 0);
-    let archived_after = |position: u64| {
-        cluster.until("the binary log is archived", |cluster| {
-            let repository = cluster.status()?["repositories"][0].take();
-            let flushed = repository["archive"]["flushed"].as_u64()?;
-            (flushed > position && repository["primary_position"] == flushed).then_some(flushed)
-        })
-    };
-    let before = archived_after(0);
     administer(&cluster, "a", "INSERT INTO t.w VALUES (1)");
-    archived_after(before);
+    cluster.until_flushed(log_end(&cluster, &MARIADB, "a"));
     cluster.kill_members(&["a", "w"]);
     (cluster, repository)
 }

@@ -7,12 +7,13 @@ mod variants;
 use crate::{
     common::{
         cluster::{Cluster, Spec, data, witness},
-        told, until,
+        until,
     },
     mariadb::{
         operations::wait_for_value,
-        rig::{EngineSetup, MARIADB, Writer, administer, cluster_with},
+        rig::{EngineSetup, MARIADB, Writer, administer, cluster_with, log_end, run_at},
     },
+    scenario::quiet_time,
 };
 use serde_json::Value;
 use std::{
@@ -20,7 +21,6 @@ use std::{
     os::unix::fs::MetadataExt,
     path::{Path, PathBuf},
     process::{Child, Command, Stdio},
-    time::SystemTime,
 };
 
 /// Unlike the constant, it can be borrowed for a whole test.
@@ -41,20 +41,13 @@ struct Plain {
 }
 
 impl<'a> Rig<'a> {
-    fn start(make: &'a EngineSetup, topology: &str, members: Vec<Spec>) -> Self {
+    fn start(make: &'a EngineSetup, topology: &'static str, members: Vec<Spec>) -> Self {
         Self::of(make, cluster_with(make, topology, members))
     }
 
     fn of(make: &'a EngineSetup, cluster: Cluster) -> Self {
-        let rig = Self { make, cluster };
-        let repository = rig.shared("repository");
-        rig.cluster.ok(&["backup", "init", "main", "--dir", repository.to_str().unwrap()]);
-        rig
-    }
-
-    /// A new directory that the members' user can write to.
-    fn shared(&self, name: &str) -> PathBuf {
-        self.cluster.shared_dir(name)
+        cluster.add_repository();
+        Self { make, cluster }
     }
 
     fn path(&self, name: &str) -> PathBuf {
@@ -80,14 +73,8 @@ impl<'a> Rig<'a> {
                 "SET @before = @@global.gtid_executed; {statement}; SELECT GTID_SUBTRACT(@@global.gtid_executed, @before)"
             ))
         };
-        let number = match self.make.name {
-            "mariadb" => gtid.trim().rsplit('-').next().unwrap().parse().unwrap(),
-            _ => {
-                let all = self.sql("SELECT REPLACE(@@global.gtid_executed, '\\n', '')");
-                all.parse::<sempre_mysql::Set>().unwrap().count()
-            }
-        };
-        self.cluster.until_flushed(sempre_mysql::gtid::position(number).0);
+        let cluster = &self.cluster;
+        cluster.until_flushed(log_end(cluster, self.make, &cluster.until_primary()));
         gtid.trim().to_owned()
     }
 
@@ -126,15 +113,14 @@ impl Plain {
             .unwrap();
         until("the restored server answers", || {
             assert!(server.try_wait().unwrap().is_none(), "{}", fs::read_to_string(&log).unwrap());
-            (client(&socket, "SELECT 1").0 == 0).then_some(())
+            run_at(&socket, "SELECT 1").ok()
         });
         Self { server, socket }
     }
 
     fn sql(&self, statements: &str) -> String {
-        let (code, out, err) = client(&self.socket, &format!("SET NAMES utf8mb4; {statements}"));
-        assert_eq!(code, 0, "{statements}: {err}");
-        out
+        let result = run_at(&self.socket, &format!("SET NAMES utf8mb4; {statements}"));
+        result.unwrap_or_else(|error| panic!("{statements}: {error}"))
     }
 }
 
@@ -143,21 +129,6 @@ impl Drop for Plain {
         let _ = self.server.kill();
         let _ = self.server.wait();
     }
-}
-
-fn client(socket: &Path, statements: &str) -> (i32, String, String) {
-    let mut command = Command::new("mariadb");
-    command.args(["--no-defaults", "--batch", "--skip-column-names", "--socket"]).arg(socket);
-    told(command.args(["-e", statements]).output().unwrap())
-}
-
-/// A time in a second of its own, in which nothing commits.
-fn quiet_time() -> String {
-    let second = || SystemTime::UNIX_EPOCH.elapsed().unwrap().as_secs();
-    let quiet = second() + 1;
-    until("that second has passed", || (second() > quiet).then_some(()));
-    let date = Command::new("date").args(["-u", "-d", &format!("@{quiet}"), "+%FT%TZ"]).output();
-    told(date.unwrap()).1.trim().to_owned()
 }
 
 /// Creates the table `t.big` with 16 MB that do not compress.

@@ -10,12 +10,14 @@ use crate::{
         old::Old,
         operations::wait_for_value,
         rig::{
-            EngineSetup, MARIADB, administer, cluster, connect, mysql, routed, trust,
+            EngineSetup, MARIADB, administer, cluster, connect, has_code, mysql, routed, trust,
             try_to_administer,
         },
     },
+    scenario::database::found,
 };
 use sempre_model::Condition;
+use sempre_mysql::Error;
 
 #[test]
 fn essential_mariadb_settings_are_enforced() {
@@ -44,17 +46,12 @@ fn settings_stay(make: &EngineSetup) {
         cluster.ok(&["config", "set", &format!("postgresql.{setting}")]);
     }
     let runtime = tokio::runtime::Runtime::new().unwrap();
-    let refused = runtime.block_on(async {
-        let mut client = connect(&routed(&cluster, "a"), &trust(&cluster)).await.unwrap();
-        client.query("SET SESSION binlog_format = STATEMENT").await.unwrap_err()
-    });
-    assert!(refused.to_string().contains("1227"), "no client may do that: {refused}");
+    let mut client = runtime.block_on(connect(&routed(&cluster, "a"), &trust(&cluster))).unwrap();
+    has_code(runtime.block_on(client.query("SET SESSION binlog_format = STATEMENT")), 1227);
+    drop(client);
 
     administer(&cluster, "a", "SET GLOBAL binlog_format = STATEMENT");
-    until("rows are logged again", || {
-        let now = administer(&cluster, "a", "SELECT @@global.binlog_format");
-        (now == "ROW\n").then_some(())
-    });
+    wait_for_value(&cluster, "a", "SELECT @@global.binlog_format", "ROW");
 
     // Settings that allow commits without a standby or without a disk sync.
     let waits = match make.name {
@@ -71,9 +68,7 @@ fn settings_stay(make: &EngineSetup) {
         let ask = format!("SELECT @@global.{setting}");
         let due = administer(&cluster, "a", &ask);
         administer(&cluster, "a", &format!("SET GLOBAL {setting} = {bad}"));
-        until(&format!("{setting} is as it was"), || {
-            (administer(&cluster, "a", &ask) == due).then_some(())
-        });
+        wait_for_value(&cluster, "a", &ask, due.trim_end());
     }
 
     // A standby gets the primary's server id.
@@ -84,8 +79,7 @@ fn settings_stay(make: &EngineSetup) {
         (now != id).then_some(())
     });
     // The standby may have skipped transactions undetectably, so the log gives advice.
-    let log = std::fs::read_to_string(&cluster.member("b").log).unwrap();
-    assert!(log.contains("sempre reinit"), "{log}");
+    cluster.until_logged("b", "sempre reinit");
     cluster.until_healthy();
     cluster.ok(&["reinit", "b", "--yes"]);
     administer(&cluster, "a", "INSERT INTO t.w VALUES (1)");
@@ -97,23 +91,23 @@ fn settings_stay(make: &EngineSetup) {
 fn required_tls_that_the_router_does_not_offer_is_reported() {
     let cluster = cluster(&MARIADB, &["a"]);
     let runtime = tokio::runtime::Runtime::new().unwrap();
-    let log_in = || runtime.block_on(connect(&routed(&cluster, "a"), &trust(&cluster))).ok();
+    let log_in = || runtime.block_on(connect(&routed(&cluster, "a"), &trust(&cluster)));
     cluster.ok(&["config", "set", "mariadb.require_secure_transport=ON"]);
     cluster.until_condition(Condition::TlsNotOffered, "refuses routed clients");
-    assert!(log_in().is_none());
+    // MariaDB 10.11 has no code of its own for this refusal.
+    let error = log_in().err();
+    assert!(matches!(error, Some(Error::Server { code: 1045 | 3159, .. })), "{error:?}");
     cluster.ok(&["config", "set", "client_tls=true"]);
     cluster.until_condition_ends(Condition::TlsNotOffered);
-    until("a routed client logs in", log_in);
+    until("a routed client logs in", || log_in().ok());
 }
 
 #[test]
 fn unsupported_tables_are_reported() {
     let cluster = cluster(&MARIADB, &["a", "b"]);
     administer(&cluster, "a", "CREATE TABLE t.old (id INT PRIMARY KEY) ENGINE = MyISAM");
-    cluster.until("it is named", |cluster| {
-        let status = cluster.status()?.to_string();
-        (status.contains("t.old") && !status.contains("t.w")).then_some(())
-    });
+    let status = cluster.until_condition(Condition::UnsupportedTables, "t.old");
+    assert!(!status.to_string().contains("t.w"), "{status:#}");
 }
 
 /// A replica of a server outside the cluster cannot be adopted as an independent database.
@@ -133,8 +127,7 @@ fn replica_of_external_server_is_not_adopted() {
     let data_dir = alone("CHANGE MASTER TO MASTER_HOST = 'elsewhere.example', MASTER_USER = 'x'");
     let more = format!("[mariadb]\ndata_dir = \"{}\"", data_dir.display());
     cluster.place(Spec { more, ..data("a") });
-    cluster.ok_at("a", &["init", "--engine", "mariadb"]);
-    cluster.run("a");
+    found(&mut cluster, &["--engine", "mariadb"]);
     cluster.until("it is said why", |cluster| {
         let status = cluster.status()?.to_string();
         (status.contains("elsewhere.example") && status.contains("RESET SLAVE ALL")).then_some(())

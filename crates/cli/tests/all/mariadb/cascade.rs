@@ -14,8 +14,6 @@ fn cascaded_mariadb_standby_survives_loss_of_upstream() {
 pub fn survives_failures(make: &EngineSetup) {
     let last = data("c").tags("replicate_from = \"b\"");
     let mut cluster = cluster_with(make, "standbys", vec![data("a"), data("b"), last]);
-    // Use long timeouts, so that only the test causes a failover.
-    cluster.ok(&["config", "set", "detect_ms=2s", "lease_ttl_ms=6s"]);
     // Commits wait for b, and never for c's acknowledgements to b.
     serves(&cluster, "a", &["sempre_sync_b"]);
     serves(&cluster, "b", &["sempre_async_c"]);

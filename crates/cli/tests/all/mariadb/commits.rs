@@ -1,10 +1,9 @@
 //! Routed transactions while databases are killed. Every COMMIT reports its true outcome.
 
-use crate::{
-    common::cluster::signal,
-    mariadb::rig::{EngineSetup, MARIADB, administer, cluster, connect, routed, trust},
+use crate::mariadb::rig::{
+    EngineSetup, MARIADB, administer, cluster, connect, routed, signal_database, trust,
 };
-use nix::{sys::signal::Signal, unistd::Pid};
+use nix::sys::signal::Signal;
 use sempre_mysql::{Error, Session};
 use std::{
     collections::BTreeSet,
@@ -57,9 +56,7 @@ pub fn found_out(make: &EngineSetup) {
         goes_on();
         let primary = cluster.until_healthy()["primary"].as_str().unwrap().to_owned();
         goes_on();
-        let pid = cluster.member(&primary).dir.join(format!("run/{}.pid", make.name));
-        let pid = std::fs::read_to_string(pid).unwrap().trim().parse().unwrap();
-        signal(Pid::from_raw(pid), Signal::SIGKILL);
+        signal_database(&cluster, &primary, Signal::SIGKILL);
     }
     goes_on();
     stop.store(true, Relaxed);

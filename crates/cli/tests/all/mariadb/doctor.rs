@@ -6,13 +6,13 @@ use crate::{
         doctor::passes_before_and_after_init,
     },
     mariadb::rig::{self, EngineSetup},
+    scenario::database::found,
 };
 
 fn check(setup: &EngineSetup, product: &str) {
     let mut cluster = Cluster::configure(vec![Spec { more: setup.config.clone(), ..data("m1") }]);
     passes_before_and_after_init(&mut cluster, (setup.name, product), |cluster| {
-        cluster.ok_at("m1", &["init", "--engine", setup.name]);
-        cluster.run("m1");
+        found(cluster, &["--engine", setup.name]);
     });
 }
 

@@ -1,12 +1,13 @@
 //! Tests of failover with MariaDB and MySQL.
 
 use crate::{
-    common::{cluster::Cluster, until},
+    common::cluster::Cluster,
     mariadb::{
-        operations::{LockHolder, wait_for_value},
-        rig::{EngineSetup, MARIADB, Writer, administer, cluster, has_rows},
+        operations::{LockHolder, wait_for_event, wait_for_value},
+        rig::{EngineSetup, MARIADB, Writer, administer, cluster, has_rows, signal_database},
     },
 };
+use nix::sys::signal::Signal;
 use std::path::PathBuf;
 
 #[test]
@@ -51,16 +52,11 @@ pub fn written_to(make: &EngineSetup) {
 /// The primary is lost while b has an errant transaction. Commits waited for b or c, and c has
 /// everything that b received, so c is promoted.
 fn passed_over(mut cluster: Cluster, unlock: &str) {
-    cluster.until("commits wait for either", |cluster| {
-        let members = cluster.status()?["sync"]["record"]["members"].as_array()?.len();
-        (members == 2).then_some(())
-    });
+    cluster.until_protected_by(2);
     // While the cluster is paused, no member is promoted and b has no clone source.
     cluster.ok(&["pause"]);
     cluster.kill_members(&["a"]);
-    cluster.until("the loss is noted", |cluster| {
-        cluster.events().iter().any(|event| event["rule"] == "lost-in-pause").then_some(())
-    });
+    cluster.until("the loss is noted", |cluster| cluster.events_of(&["lost-in-pause"]).pop());
     administer(&cluster, "b", &format!("SET GLOBAL {unlock} = 0; INSERT INTO t.w VALUES (67)"));
     cluster.ok(&["resume"]);
     cluster.primary_is("c");
@@ -82,10 +78,7 @@ fn was_saved(cluster: &Cluster, member: &str, row: u64) {
     };
     let file = saved.map(|file| file.unwrap().path()).find(has_row).expect("it was saved");
     let name = file.file_name().unwrap().to_str().unwrap();
-    cluster.until(&format!("an event names {name}"), |cluster| {
-        let names = |text: &str| text.starts_with(member) && text.contains(name);
-        cluster.events().iter().any(|event| event["text"].as_str().is_some_and(names)).then_some(())
-    });
+    wait_for_event(cluster, member, name);
 }
 
 /// The primary's host fails under writes and returns. A switchover follows.
@@ -107,10 +100,7 @@ pub fn lost_and_back(make: &EngineSetup) {
     let lock = "SET SESSION sql_log_bin = 0; ALTER USER sempre_async_a@'%' ACCOUNT LOCK; FLUSH TABLES WITH READ LOCK";
     let lock = LockHolder::start(&cluster, make, &second, lock);
     cluster.run("a");
-    until("a has failed once", || {
-        let log = std::fs::read_to_string(&cluster.member("a").log).ok()?;
-        log.contains("job=\"rejoin\"").then_some(())
-    });
+    cluster.until_logged("a", "job=\"rejoin\"");
     lock.release(&cluster, &second);
     cluster.until_healthy();
     has_rows(&cluster, "a", &written);
@@ -136,11 +126,7 @@ pub fn killed(make: &EngineSetup) {
     let cluster = cluster(make, &["a", "b", "c"]);
     let writer = Writer::start(&cluster, 0);
     writer.goes_on(50);
-    let pid =
-        std::fs::read_to_string(cluster.member("a").dir.join(format!("run/{}.pid", make.name)))
-            .unwrap();
-    let pid = nix::unistd::Pid::from_raw(pid.trim().parse().unwrap());
-    crate::common::cluster::signal(pid, nix::sys::signal::Signal::SIGKILL);
+    signal_database(&cluster, "a", Signal::SIGKILL);
     writer.goes_on(50);
     let written = writer.stop();
     written.tell("database killed");

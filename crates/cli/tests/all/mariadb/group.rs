@@ -1,20 +1,18 @@
 //! The group topology.
 
 use crate::{
-    common::{
-        cluster::{Cluster, signal},
-        told,
-    },
+    common::{cluster::Cluster, told},
     mariadb::{
-        operations::{LockHolder, count_events, wait_for_event, wait_for_value},
+        operations::{LockHolder, wait_for_event, wait_for_value},
         rig::{
-            EngineSetup, MARIADB, Writer, administer, cluster_of, connect, has_rows, routed, trust,
-            try_to_administer,
+            EngineSetup, MARIADB, Writer, administer, cluster_of, connect, has_rows, routed,
+            signal_database, trust, try_to_administer,
         },
     },
 };
-use nix::{sys::signal::Signal, unistd::Pid};
+use nix::sys::signal::Signal;
 use sempre_model::Condition;
+use sempre_mysql::Error;
 use std::process::Stdio;
 use tokio::runtime::Runtime;
 
@@ -38,6 +36,8 @@ fn reinit_right_after_a_failure_keeps_the_group() {
 /// The group counts a failed member for a while, in which no second member may leave.
 pub fn planned_stop_after_a_failure(make: &EngineSetup, command: &[&str]) {
     let mut cluster = cluster_of(make, "group", &ALL);
+    // The agents then notice the failure before the group does.
+    cluster.use_default_timers();
     let generation = cluster.until_healthy()["generation"].clone();
     cluster.kill_members(&["c"]);
     cluster.ok_at("a", command);
@@ -53,12 +53,12 @@ fn login_waits_while_the_primary_is_outside_its_group() {
     let error = try_to_administer(&cluster, "a", refuse).unwrap_err();
     assert!(error.contains("ERROR 1047"), "{error}");
     let writer = Writer::through(&cluster, "b", 0);
-    let accept = "SET wsrep_on = OFF; SELECT SLEEP(1); SET GLOBAL wsrep_reject_queries = NONE";
-    administer(&cluster, "a", accept);
+    administer(&cluster, "a", "SET wsrep_on = OFF; SELECT SLEEP(1)");
+    assert_eq!(writer.count(), 0, "the login did not wait");
+    administer(&cluster, "a", "SET wsrep_on = OFF; SET GLOBAL wsrep_reject_queries = NONE");
     writer.goes_on(20);
     let written = writer.stop();
     assert_eq!(written.errors, Vec::<String>::new());
-    assert!(written.stall.as_millis() >= 500, "the login did not wait: {:?}", written.stall);
 }
 
 /// Runs one group through a failure and return of the primary, a switchover, and a power failure of
@@ -67,7 +67,7 @@ pub fn survives_failures(make: &EngineSetup) {
     let mut cluster = cluster_of(make, "group", &ALL);
     let writer = Writer::start(&cluster, 0);
     writer.goes_on(50);
-    kill_database(&cluster, "a");
+    signal_database(&cluster, "a", Signal::SIGKILL);
     writer.goes_on(50);
     let first = writer.stop();
     first.tell("database killed");
@@ -140,7 +140,7 @@ fn handed_to_one_that_is_late(cluster: &Cluster) {
 
 /// With `write_anywhere`, clients write to all members concurrently, including to the same row, and
 /// no update is lost. One member is cloned again meanwhile.
-pub fn written_anywhere(cluster: &Cluster) {
+pub fn written_anywhere(cluster: &Cluster, make: &EngineSetup) {
     administer(cluster, "a", "CREATE TABLE t.c (id INT PRIMARY KEY, n INT)");
     administer(cluster, "a", "INSERT INTO t.c VALUES (1, 0), (2, 0)");
     cluster.ok(&["config", "set", "write_anywhere=true"]);
@@ -160,12 +160,23 @@ pub fn written_anywhere(cluster: &Cluster) {
         clients.into_iter().map(|client| client.join().unwrap()).sum()
     });
     assert!((1..60).contains(&added), "{added} of 60 changes of one row");
-    // MySQL counts only conflicts between transactions that commit at the same time.
-    let meet = "UPDATE t.c SET n = n + 1 WHERE id = 2;".repeat(20);
+    if make.name == "mysql" {
+        // MySQL counts only the conflicts that certification finds. The lock keeps b from applying
+        // the first change, which would abort the second one earlier.
+        administer(cluster, "a", "CREATE TABLE t.gate (id INT PRIMARY KEY)");
+        wait_for_value(cluster, "b", "SELECT COUNT(*) FROM t.gate", "0");
+        let gate = LockHolder::start(cluster, make, "b", "LOCK TABLES t.gate READ");
+        let change = "UPDATE t.c SET n = n + 1 WHERE id = 2";
+        administer(
+            cluster,
+            "a",
+            &format!("BEGIN; INSERT INTO t.gate VALUES (1); {change}; COMMIT"),
+        );
+        let error = try_to_administer(cluster, "b", change).unwrap_err();
+        assert!(error.contains("ERROR 3101"), "{error}");
+        gate.release(cluster, "b");
+    }
     cluster.until("conflicts are counted", |cluster| {
-        std::thread::scope(|scope| {
-            let _all = ALL.map(|member| scope.spawn(|| try_to_administer(cluster, member, &meet)));
-        });
         let members = cluster.status()?["members"].as_array()?.clone();
         let counted = members.iter().map(|m| m["database"]["group"]["conflicts"].as_u64());
         counted.sum::<Option<u64>>().filter(|conflicts| *conflicts > 0)
@@ -173,10 +184,7 @@ pub fn written_anywhere(cluster: &Cluster) {
     assert!(cluster.ok(&["status"]).contains(" conflicts"));
 
     cluster.ok(&["reinit", "c", "--yes"]);
-    cluster.until("c was reinitialized", |cluster| {
-        let text = "c was reinitialized";
-        cluster.events().iter().any(|event| event["text"] == text).then_some(())
-    });
+    cluster.until_event("c was reinitialized");
     cluster.until_healthy();
     cluster.until_old_data_are_removed("c");
     let written = writers.map(Writer::stop);
@@ -198,21 +206,18 @@ fn galera_tolerates_keyless_table_and_multi_primary_writes() {
         "DELETE FROM t.plain WHERE w = 1 LIMIT 1; UPDATE t.plain SET w = 3 WHERE w = 2",
     );
     for member in ALL {
-        cluster.until(&format!("{member} has the same"), |cluster| {
-            let rows = administer(cluster, member, "SELECT w FROM t.plain ORDER BY w");
-            (rows == "1\n3\n").then_some(())
-        });
+        wait_for_value(&cluster, member, "SELECT w FROM t.plain ORDER BY w", "1\n3");
     }
     administer(&cluster, "a", "ALTER TABLE t.plain ADD PRIMARY KEY (w)");
     cluster.until_healthy();
-    written_anywhere(&cluster);
+    written_anywhere(&cluster, &MARIADB);
 }
 
 /// A group with a table that has no primary key, which `status` names.
 pub fn without_a_key(make: &EngineSetup) -> Cluster {
     let cluster = cluster_of(make, "group", &ALL);
     administer(&cluster, "a", "CREATE TABLE t.plain (w INT)");
-    cluster.until_status_says("t.plain");
+    cluster.until_condition(Condition::UnsupportedTables, "t.plain");
     cluster
 }
 
@@ -220,18 +225,6 @@ pub fn without_a_key(make: &EngineSetup) -> Cluster {
 pub fn waits(cluster: &Cluster) -> Option<()> {
     let notes = cluster.status()?["members"].to_string();
     notes.contains("may have the newest commits").then_some(())
-}
-
-/// `kill -9` of the database alone.
-pub fn kill_database(cluster: &Cluster, member: &str) {
-    signal_database(cluster, member, Signal::SIGKILL);
-}
-
-pub fn signal_database(cluster: &Cluster, member: &str, kind: Signal) {
-    let run = cluster.member(member).dir.join("run");
-    let pid = ["mariadb.pid", "mysql.pid"].map(|name| std::fs::read_to_string(run.join(name)));
-    let pid = pid.into_iter().find_map(Result::ok).unwrap();
-    signal(Pid::from_raw(pid.trim().parse().unwrap()), kind);
 }
 
 #[test]
@@ -246,7 +239,8 @@ fn galera_replication_that_is_turned_off_is_turned_on_again() {
         wait_for_event(&cluster, "a", &format!("`{name}` was changed and has been set back"));
         cluster.until_condition(Condition::ComparisonIncomplete, "a may have changes");
         let refused = runtime.block_on(client.run(["INSERT INTO t.w VALUES (9)"]));
-        assert!(refused.is_err(), "the session outlived the repair of {name}");
+        let has_ended = matches!(refused, Err(Error::Connection(_)));
+        assert!(has_ended, "the session outlived the repair of {name}: {refused:?}");
         let change = format!("CREATE INDEX i{row} ON t.w (id); INSERT INTO t.w VALUES ({row})");
         administer(&cluster, "a", &change);
         wait_for_value(
@@ -300,7 +294,8 @@ fn galera_member_that_rejects_queries_is_reported_with_its_other_warnings() {
         let status = cluster.until_condition(condition, "`wsrep_reject_queries` is set");
         assert_eq!(status["writable"], member != "a");
         administer(&cluster, member, "SET GLOBAL net_retry_count = 8");
-        cluster.until_warning(&format!("`net_retry_count` is overridden on {member}"));
+        let words = format!("`net_retry_count` is overridden on {member}");
+        cluster.until_condition(Condition::ParameterOverridden, &words);
         administer(
             &cluster,
             member,
@@ -321,14 +316,12 @@ fn galera_member_serves_neither_writes_nor_old_data() {
 /// `lock` keeps a member from applying transactions.
 pub fn member_serves_neither_writes_nor_old_data(make: &EngineSetup, lock: &str) {
     let cluster = cluster_of(make, "group", &["a", "b"]);
-    // The reload after a join also sets the variable, without an event.
-    cluster.until("the audit sets `read_only` back", |cluster| {
-        let is_reported = count_events(cluster, "b", "read_only` was changed") > 0;
-        if !is_reported {
-            administer(cluster, "b", "SET GLOBAL read_only = 0");
-        }
-        is_reported.then_some(())
-    });
+    // A reload also sets the variable, without an event. This one follows that of the join, and
+    // sets its parameter last.
+    cluster.ok(&["config", "set", "parameters.net_retry_count=7"]);
+    wait_for_value(&cluster, "b", "SELECT @@global.net_retry_count", "7");
+    administer(&cluster, "b", "SET GLOBAL read_only = 0");
+    wait_for_event(&cluster, "b", "read_only` was changed");
     wait_for_value(&cluster, "b", "SELECT @@global.read_only", "1");
 
     let (runtime, trust) = (Runtime::new().unwrap(), trust(&cluster));

@@ -10,7 +10,9 @@ use crate::{
         operations::wait_for_value,
         rig::{EngineSetup, MARIADB, administer, mysql},
     },
+    scenario::database::found,
 };
+use sempre_model::Condition;
 use std::fs;
 
 const OF_MYSQL: &str = "SELECT CONCAT_WS(' ', @@global.binlog_transaction_compression, \
@@ -48,11 +50,10 @@ fn new_mysql_has_its_own_defaults_and_starts_without_its_file_directory() {
     let mut cluster = Cluster::configure(vec![Spec { more: mysql().config, ..data("a") }]);
     let missing = cluster.folder.path().join("missing");
     let files = format!("parameters.secure_file_priv={}", missing.display());
-    cluster.ok_at("a", &["init", "--engine", "mysql", "--set", &files]);
-    cluster.run("a");
+    found(&mut cluster, &["--engine", "mysql", "--set", &files]);
     cluster.primary_is("a");
     assert_eq!(administer(&cluster, "a", OF_MYSQL), "0 1 2592000\n");
-    cluster.until_warning("the parameter `secure_file_priv` is not in effect");
+    cluster.until_condition(Condition::ParameterRefused, "`secure_file_priv`");
     let advice = "parameters.binlog_transaction_compression=ON";
     Report::at(&cluster, "a", &[]).has("settings", "advice", advice);
 }
@@ -79,9 +80,8 @@ fn adopt(make: &EngineSetup, options: &str, query: &str) -> (Cluster, String) {
     // MySQL's default name of the binary log is that of a member.
     assert_eq!(listed.contains("error 1236"), options.contains("log_bin"), "{listed}");
     assert!(!cluster.member("a").dir.exists(), "the dry run created the member directory");
-    let (code, _, printed) = cluster.at("a", &["init", "--engine", make.name]);
-    assert!(code == 0 && printed.contains(change), "{printed}");
-    cluster.run("a");
+    let printed = found(&mut cluster, &["--engine", make.name]);
+    assert!(printed.contains(change), "{printed}");
     cluster.primary_is("a");
     cluster.place(Spec { more: make.config.clone(), ..data("b") });
     cluster.join("b");

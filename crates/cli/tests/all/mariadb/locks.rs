@@ -21,6 +21,7 @@ pub fn keeps_primary(
     condition: Condition,
     meanwhile: impl FnOnce(),
 ) {
+    cluster.ok(&["config", "set", "hang_ms=6s"]);
     let generation = cluster.until_healthy()["generation"].clone();
     let find = |filter: &str| {
         let sql = format!("SELECT ID FROM information_schema.PROCESSLIST WHERE {filter}");

@@ -1,16 +1,13 @@
 //! Standbys that spend a long time on one statement, as they do on `ALTER TABLE`.
 
 use crate::{
-    common::{
-        cluster::{Cluster, signal},
-        until,
-    },
+    common::{cluster::Cluster, until},
     mariadb::{
-        operations::{patient, wait_for_value},
-        rig::{EngineSetup, MARIADB, administer, mysql},
+        operations::wait_for_value,
+        rig::{EngineSetup, MARIADB, administer, cluster, mysql, signal_database},
     },
 };
-use nix::{sys::signal::Signal, unistd::Pid};
+use nix::sys::signal::Signal;
 use std::time::{Duration, Instant};
 
 /// Keeps the appliers of `standbys` busy until [`release`].
@@ -32,11 +29,6 @@ fn occupy(cluster: &Cluster, standbys: &[&str]) {
             "SELECT COUNT(*) FROM information_schema.PROCESSLIST WHERE STATE = 'User sleep'";
         wait_for_value(cluster, member, sleeping, "1");
     }
-}
-
-fn server_pid(cluster: &Cluster, member: &str) -> i32 {
-    let file = administer(cluster, member, "SELECT @@pid_file");
-    std::fs::read_to_string(file.trim()).unwrap().trim().parse().unwrap()
 }
 
 fn release(cluster: &Cluster, member: &str) {
@@ -64,15 +56,14 @@ fn until_received(cluster: &Cluster, (primary, member): (&str, &str), row: u32) 
 }
 
 fn standbys_return_to_the_sync_set(make: &EngineSetup) -> Cluster {
-    let cluster = patient(make, &["a", "b", "c"]);
+    let cluster = cluster(make, &["a", "b", "c"]);
     until_sync_set(&cluster, &["b", "c"]);
     occupy(&cluster, &["b", "c"]);
     for (row, paused, left) in [(1, &["b"][..], &["c"][..]), (2, &["b", "c"], &[])] {
-        let servers: Vec<_> = paused.iter().map(|m| server_pid(&cluster, m)).collect();
-        servers.iter().for_each(|pid| signal(Pid::from_raw(*pid), Signal::SIGSTOP));
+        paused.iter().for_each(|member| signal_database(&cluster, member, Signal::SIGSTOP));
         administer(&cluster, "a", &format!("INSERT INTO t.w VALUES (10{row})"));
         until_sync_set(&cluster, left);
-        servers.iter().for_each(|pid| signal(Pid::from_raw(*pid), Signal::SIGCONT));
+        paused.iter().for_each(|member| signal_database(&cluster, member, Signal::SIGCONT));
         until_sync_set(&cluster, &["b", "c"]);
         for member in ["b", "c"] {
             until_received(&cluster, ("a", member), 10 * row + u32::from(member == "c"));
@@ -109,7 +100,7 @@ fn mariadb_standbys_keep_receiving_while_they_apply() {
 
 #[test]
 fn busy_mariadb_standby_does_not_hold_up_the_commits_of_a_new_primary() {
-    let cluster = patient(&MARIADB, &["a", "b", "c"]);
+    let cluster = cluster(&MARIADB, &["a", "b", "c"]);
     until_sync_set(&cluster, &["b", "c"]);
     occupy(&cluster, &["c"]);
     // The command does not wait for a member that was late before it.
@@ -126,7 +117,7 @@ fn busy_mariadb_standby_does_not_hold_up_the_commits_of_a_new_primary() {
 
 #[test]
 fn switchover_just_after_a_long_statement_waits_while_writes_go_on() {
-    let cluster = patient(&MARIADB, &["a", "b"]);
+    let cluster = cluster(&MARIADB, &["a", "b"]);
     until_sync_set(&cluster, &["b"]);
     occupy(&cluster, &["b"]);
     std::thread::scope(|scope| {
@@ -151,9 +142,10 @@ fn mysql_standbys_keep_receiving_while_they_apply() {
     let cluster = standbys_return_to_the_sync_set(&mysql());
     release(&cluster, "b");
     wait_for_value(&cluster, "b", "SELECT COUNT(*) FROM t.w", "7");
-    until("b is current enough for a switchover", || {
-        (cluster.at("a", &["switchover", "--to", "b", "--yes"]).0 == 0).then_some(())
+    cluster.until_status("b is current enough for a switchover", |status| {
+        status["members"][1]["database"]["replay_is_late"] != true
     });
+    cluster.switchover(&["--to", "b"]);
     until_received(&cluster, ("b", "c"), 30);
     assert_eq!(administer(&cluster, "c", "SELECT COUNT(*) FROM t.w").trim(), "0");
     release(&cluster, "c");

@@ -1,14 +1,19 @@
 //! The MySQL variants of the MariaDB tests.
 
 use crate::{
-    common::cluster::Cluster,
+    common::{cluster::Cluster, conditions::warning},
     mariadb::{
         cascade, commits, failover, group,
-        operations::LockHolder,
-        rig::{administer, cluster_of, connect, mysql, routed, trust, try_to_administer},
+        operations::{LockHolder, wait_for_value},
+        rig::{
+            administer, cluster_of, connect, mysql, routed, signal_database, trust,
+            try_to_administer,
+        },
         routing,
     },
 };
+use nix::sys::signal::Signal;
+use sempre_model::Condition;
 
 #[test]
 #[ignore = "needs MySQL"]
@@ -48,7 +53,7 @@ fn mysql_sessions_survive_change_of_primary() {
 fn status_warns_about_mysql_accounts_that_depend_on_an_address() {
     let cluster = cluster_of(&mysql(), "standbys", &["a", "b"]);
     administer(&cluster, "a", "CREATE USER ann@'10.%'");
-    cluster.until_warning("depend on the client's address: ann@10.%");
+    cluster.until_condition(Condition::AccountsDependOnAddress, "ann@10.%");
     administer(&cluster, "a", "DROP USER ann@'10.%'");
     cluster.until_healthy();
 }
@@ -86,12 +91,10 @@ fn mysql_group_refuses_writes_to_keyless_table() {
         "ALTER TABLE t.plain ADD PRIMARY KEY (w); INSERT INTO t.plain VALUES (1)",
     );
     for member in ["a", "b", "c"] {
-        cluster.until(&format!("{member} has the row"), |cluster| {
-            (administer(cluster, member, "SELECT w FROM t.plain") == "1\n").then_some(())
-        });
+        wait_for_value(&cluster, member, "SELECT w FROM t.plain", "1");
     }
     cluster.until_healthy();
-    group::written_anywhere(&cluster);
+    group::written_anywhere(&cluster, &make);
 }
 
 /// MySQL forgets at a savepoint that a write on another member has aborted the transaction.
@@ -99,7 +102,6 @@ fn mysql_group_refuses_writes_to_keyless_table() {
 #[ignore = "needs MySQL"]
 fn mysql_group_with_write_anywhere_warns_of_savepoints() {
     let cluster = cluster_of(&mysql(), "group", &["a", "b", "c"]);
-    let warns = |status: &serde_json::Value| status.to_string().contains("group_savepoints");
     administer(&cluster, "a", "INSERT INTO t.w VALUES (1)");
     cluster.ok(&["config", "set", "write_anywhere=true"]);
     cluster.until("b takes writes", |cluster| {
@@ -110,17 +112,15 @@ fn mysql_group_with_write_anywhere_warns_of_savepoints() {
     let mut session = runtime.block_on(connect(&routed(&cluster, "a"), &trust(&cluster))).unwrap();
     runtime.block_on(session.run(["BEGIN", "DELETE FROM t.w WHERE id = 1"])).unwrap();
     administer(&cluster, "b", "UPDATE t.w SET id = 3 WHERE id = 1");
-    cluster.until("a has applied the other transaction", |cluster| {
-        (administer(cluster, "a", "SELECT id FROM t.w WHERE id = 3") == "3\n").then_some(())
-    });
+    wait_for_value(&cluster, "a", "SELECT id FROM t.w WHERE id = 3", "3");
     let error = runtime.block_on(session.run(["COMMIT"])).unwrap_err().to_string();
     assert!(error.contains("Lock deadlock"), "{error}");
 
-    assert!(!warns(&cluster.status().unwrap()));
+    assert!(warning(&cluster.status().unwrap(), Condition::GroupSavepoints, "").is_none());
     administer(&cluster, "a", "BEGIN; SAVEPOINT s; COMMIT");
-    cluster.until_status("the savepoint is reported", warns);
+    cluster.until_condition(Condition::GroupSavepoints, "");
     cluster.ok(&["config", "set", "write_anywhere=false"]);
-    cluster.until_status("the warning has ended", |status| !warns(status));
+    cluster.until_condition_ends(Condition::GroupSavepoints);
 }
 
 /// The primary continues alone after the others have failed to apply a transaction. It then crashes,
@@ -131,9 +131,7 @@ fn mysql_group_clones_its_members_after_an_applier_error() {
     let mut cluster = cluster_of(&mysql(), "group", &["a", "b", "c"]);
     administer(&cluster, "a", "INSERT INTO t.w VALUES (1)");
     for member in ["b", "c"] {
-        cluster.until(&format!("{member} has the row"), |cluster| {
-            (administer(cluster, member, "SELECT id FROM t.w") == "1\n").then_some(())
-        });
+        wait_for_value(&cluster, member, "SELECT id FROM t.w", "1");
         let remove = "SET GLOBAL super_read_only = 0; SET sql_log_bin = 0; DELETE FROM t.w; SET GLOBAL super_read_only = 1";
         administer(&cluster, member, remove);
     }
@@ -142,7 +140,7 @@ fn mysql_group_clones_its_members_after_an_applier_error() {
     administer(&cluster, "a", "UPDATE t.w SET id = 2");
     cluster.until_status("a commits alone", |status| status["sync"]["observed"]["k"] == 0);
     administer(&cluster, "a", "INSERT INTO t.w VALUES (3)");
-    group::kill_database(&cluster, "a");
+    signal_database(&cluster, "a", Signal::SIGKILL);
     cluster.run("c");
     let status = cluster.until_status("all members are in the group", |status| {
         status["sync"]["observed"]["members"].as_array().is_some_and(|others| others.len() == 2)

@@ -5,7 +5,7 @@ use crate::{
         cluster::{Cluster, Spec, data},
         told, until,
     },
-    mariadb::rig::EngineSetup,
+    mariadb::rig::{EngineSetup, client},
 };
 use sempre_test_support::user::give;
 use std::{
@@ -76,10 +76,8 @@ impl Old {
 
     /// Runs statements as the administrator.
     pub fn run(&self, statements: &str) -> Result<String, String> {
-        let mut client = Command::new("mariadb");
-        client.args(["--no-defaults", "-uroot", "--batch", "--skip-column-names", "-e"]);
-        client.arg(statements).arg("--socket").arg(self.home.join("socket"));
-        let (code, out, err) = told(client.output().unwrap());
+        let output = client(&self.home.join("socket")).args(["-uroot", "-e", statements]).output();
+        let (code, out, err) = told(output.unwrap());
         if code == 0 { Ok(out) } else { Err(err) }
     }
 

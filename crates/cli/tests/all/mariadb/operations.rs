@@ -6,9 +6,9 @@ mod settings;
 
 use crate::{
     common::{Background, cluster::Cluster, until},
-    mariadb::rig::{EngineSetup, MARIADB, administer, cluster, mysql, try_to_administer},
+    mariadb::rig::{EngineSetup, MARIADB, administer, client, cluster, mysql, try_to_administer},
 };
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 
 #[test]
 fn mariadb_stays_controllable_after_administrative_changes() {
@@ -34,11 +34,11 @@ fn mysql_loses_no_row_after_administration_of_replication() {
 
 #[test]
 fn mariadb_member_has_its_own_parameters() {
-    settings::member_parameters_override_the_cluster(&mut patient(&MARIADB, &["a", "b"]));
+    settings::member_parameters_override_the_cluster(&mut cluster(&MARIADB, &["a", "b"]));
 }
 
 fn stays_controllable(make: &EngineSetup) {
-    let mut cluster = patient(make, &["a", "b"]);
+    let mut cluster = cluster(make, &["a", "b"]);
     settings::changed_settings_are_set_back_or_reported(&cluster, make);
     settings::parameters_are_checked_and_reset(&cluster);
     access::accounts_are_repaired(&cluster);
@@ -51,7 +51,7 @@ fn stays_controllable(make: &EngineSetup) {
 }
 
 fn loses_no_row(make: &EngineSetup) {
-    let mut cluster = patient(make, &["a", "b", "c"]);
+    let mut cluster = cluster(make, &["a", "b", "c"]);
     replication::reset_of_the_primary_loses_no_row(&cluster, make);
     replication::damaged_standbys_are_cloned_again(&cluster, make);
     replication::failover_removes_what_blocks_the_applier(&mut cluster, make);
@@ -59,9 +59,7 @@ fn loses_no_row(make: &EngineSetup) {
 
 /// A cluster that tolerates a loaded machine.
 pub fn patient(make: &EngineSetup, names: &[&str]) -> Cluster {
-    let cluster = cluster(make, names);
-    cluster.ok(&["config", "set", "detect_ms=2s", "lease_ttl_ms=6s", "hang_ms=6s"]);
-    cluster
+    cluster(make, names)
 }
 
 /// A statement in the spelling of this server.
@@ -97,9 +95,9 @@ impl LockHolder {
     /// Returns when `statements` have run.
     pub fn start(cluster: &Cluster, make: &EngineSetup, member: &str, statements: &str) -> Self {
         let socket = cluster.member(member).dir.join(format!("run/{}.sock", make.name));
-        let mut client = Command::new("mariadb");
-        client.args(["--no-defaults", "--socket"]).arg(socket).stderr(Stdio::null());
-        let child = client.args(["-e", &format!("{statements}; DO SLEEP(600)")]).spawn().unwrap();
+        let statements = format!("{statements}; DO SLEEP(600)");
+        let child =
+            client(&socket).args(["-e", &statements]).stderr(Stdio::null()).spawn().unwrap();
         until("the lock is held", || {
             (!administer(cluster, member, SLEEPER).is_empty()).then_some(())
         });

@@ -1,11 +1,18 @@
 //! Test fixtures: MariaDB and MySQL clusters, and a client that records acknowledged rows.
 
-use crate::common::cluster::{Cluster, Spec, data};
+use crate::{
+    common::{
+        cluster::{Cluster, Spec, signal},
+        told,
+    },
+    scenario::database::Database,
+};
+use nix::{sys::signal::Signal, unistd::Pid};
 use rustls::ClientConfig;
 use sempre_mysql::{Error, Session};
 use std::{
     collections::BTreeSet,
-    path::PathBuf,
+    path::{Path, PathBuf},
     process::Command,
     sync::{
         Arc,
@@ -16,8 +23,11 @@ use std::{
 };
 use tokio::{net::TcpStream, runtime::Runtime, time::timeout};
 
-/// The test user and its password.
+/// The test user, whose password is `x`.
 pub const USER: &str = "app";
+/// Creates that user, and the table of a writer.
+pub const APPLICATION: &str = "CREATE USER app@'%' IDENTIFIED BY 'x'; GRANT ALL ON t.* TO app@'%'; \
+    CREATE DATABASE t; CREATE TABLE t.w (id BIGINT PRIMARY KEY)";
 /// The statement timeout.
 const ANSWER_WITHIN: Duration = Duration::from_secs(5);
 /// The pause after each row of a writer that runs alongside others. Several writers at full speed
@@ -25,6 +35,7 @@ const ANSWER_WITHIN: Duration = Duration::from_secs(5);
 pub const PAUSE: Duration = Duration::from_millis(20);
 
 /// The engine of a cluster.
+#[derive(Clone)]
 pub struct EngineSetup {
     /// The value for `init --engine`.
     pub name: &'static str,
@@ -53,43 +64,13 @@ pub fn cluster(make: &EngineSetup, names: &[&str]) -> Cluster {
 }
 
 /// Like `cluster`, with this topology.
-pub fn cluster_of(make: &EngineSetup, topology: &str, names: &[&str]) -> Cluster {
-    cluster_with(make, topology, names.iter().map(|name| data(name)).collect())
+pub fn cluster_of(make: &EngineSetup, topology: &'static str, names: &[&str]) -> Cluster {
+    Database::Mysql(make.clone(), topology).cluster(names)
 }
 
 /// Like `cluster_of`, with individually configured members.
-pub fn cluster_with(make: &EngineSetup, topology: &str, members: Vec<Spec>) -> Cluster {
-    let names: Vec<_> = members.iter().map(|member| member.name.clone()).collect();
-    let names: Vec<_> = names.iter().map(String::as_str).collect();
-    let place = |member: Spec| match member.witness {
-        true => member,
-        false => Spec { more: make.config.clone(), ..member },
-    };
-    let mut cluster = Cluster::configure(members.into_iter().map(place).collect());
-    let mut init = vec!["init", "--engine", make.name, "--topology", topology];
-    if make.name == "mysql" && cluster.members[0].spec.binary.is_none() {
-        // The schema takes about 100 MB in each server, and slows every start. Released binaries
-        // turn it off themselves.
-        init.extend(["--set", "parameters.performance_schema=OFF"]);
-    }
-    cluster.ok_at(names[0], &init);
-    cluster.run(names[0]);
-    cluster.primary_is(names[0]);
-    administer(
-        &cluster,
-        names[0],
-        &format!(
-            "CREATE USER {USER}@'%' IDENTIFIED BY 'x'; GRANT ALL ON t.* TO {USER}@'%'; CREATE DATABASE t; CREATE TABLE t.w (id BIGINT PRIMARY KEY)"
-        ),
-    );
-    for name in &names[1..] {
-        cluster.join(name);
-    }
-    // A single member always has a warning.
-    if names.len() > 1 {
-        cluster.until_healthy();
-    }
-    cluster
+pub fn cluster_with(make: &EngineSetup, topology: &'static str, members: Vec<Spec>) -> Cluster {
+    Database::Mysql(make.clone(), topology).cluster_of(members)
 }
 
 /// Runs statements as the administrator on a member's server.
@@ -103,13 +84,63 @@ pub fn try_to_administer(
     member: &str,
     statements: &str,
 ) -> Result<String, String> {
-    let run = cluster.member(member).dir.join("run");
-    let sockets = ["mariadb.sock", "mysql.sock"].map(|name| run.join(name));
-    let socket = sockets.into_iter().find(|socket| socket.exists()).ok_or("no socket")?;
+    run_at(&server_file(cluster, member, "sock").ok_or("no socket")?, statements)
+}
+
+/// The socket or the PID file of a member's server.
+pub fn server_file(cluster: &Cluster, member: &str, extension: &str) -> Option<PathBuf> {
+    let file = |engine| cluster.member(member).dir.join(format!("run/{engine}.{extension}"));
+    ["mariadb", "mysql"].map(file).into_iter().find(|file| file.exists())
+}
+
+/// The stock client for the server with this socket.
+pub fn client(socket: &Path) -> Command {
     let mut command = Command::new("mariadb");
     command.args(["--no-defaults", "--batch", "--skip-column-names", "--socket"]).arg(socket);
-    let (code, out, err) = crate::common::told(command.args(["-e", statements]).output().unwrap());
+    command
+}
+
+/// The output of statements on the server with this socket, or their error.
+pub fn run_at(socket: &Path, statements: &str) -> Result<String, String> {
+    let (code, out, err) = told(client(socket).args(["-e", statements]).output().unwrap());
     if code == 0 { Ok(out) } else { Err(err) }
+}
+
+/// Sends a signal to a member's server alone.
+pub fn signal_database(cluster: &Cluster, member: &str, kind: Signal) {
+    let pid = std::fs::read_to_string(server_file(cluster, member, "pid").unwrap()).unwrap();
+    signal(Pid::from_raw(pid.trim().parse().unwrap()), kind);
+}
+
+/// The position of the primary's last transaction.
+pub fn log_end(cluster: &Cluster, make: &EngineSetup, primary: &str) -> u64 {
+    let value = |query| administer(cluster, primary, query).trim().to_owned();
+    let number = if make.name == "mysql" {
+        let all = value("SELECT REPLACE(@@global.gtid_executed, '\\n', '')");
+        all.parse::<sempre_mysql::Set>().unwrap().count()
+    } else {
+        // A Galera member has a second domain for its local statements.
+        let last = value("SELECT SUBSTRING_INDEX(@@global.gtid_binlog_pos, ',', 1)");
+        last.rsplit('-').next().unwrap().parse().unwrap()
+    };
+    sempre_mysql::gtid::position(number).0
+}
+
+/// Begins a new binary log, and removes the others. MariaDB keeps a log until its transactions are
+/// on disk.
+pub fn purge_logs(cluster: &Cluster, member: &str) {
+    administer(cluster, member, "FLUSH LOCAL BINARY LOGS");
+    let purge = "PURGE BINARY LOGS BEFORE '2037-01-01'; SHOW BINARY LOGS";
+    cluster.until("one binary log is left", |cluster| {
+        (administer(cluster, member, purge).lines().count() == 1).then_some(())
+    });
+}
+
+/// Asserts that the server or the router has answered with this error code.
+#[track_caller]
+pub fn has_code<T>(result: Result<T, Error>, expected: u16) {
+    let error = result.err();
+    assert!(matches!(error, Some(Error::Server { code, .. }) if code == expected), "{error:?}");
 }
 
 /// The address of this member's read-write port.

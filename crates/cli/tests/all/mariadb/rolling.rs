@@ -2,7 +2,7 @@
 
 use crate::mariadb::rig::{MARIADB, Writer, cluster_of, has_rows};
 
-fn restarts_every_server(topology: &str) {
+fn restarts_every_server(topology: &'static str) {
     let cluster = cluster_of(&MARIADB, topology, &["a", "b", "c"]);
     let before = cluster.status().unwrap();
     let writer = Writer::through(&cluster, "b", 0);

@@ -2,11 +2,12 @@
 
 use crate::{
     common::{
-        cluster::{Cluster, data},
+        cluster::{Spec, data},
         rotation::secrets,
     },
     mariadb::rig::{
-        EngineSetup, MARIADB, PAUSE, Writer, administer, cluster, has_rows, mysql, routed, trust,
+        EngineSetup, MARIADB, PAUSE, Writer, administer, cluster, cluster_of, has_rows, mysql,
+        routed, trust,
     },
 };
 use sempre_mysql::Session;
@@ -18,7 +19,7 @@ fn mariadb_rotation_causes_no_client_error() {
 
 #[test]
 fn group_replaces_only_the_token() {
-    let cluster = crate::mariadb::rig::cluster_of(&MARIADB, "group", &["a"]);
+    let cluster = cluster_of(&MARIADB, "group", &["a"]);
     let token = || crate::common::rotation::read(&cluster, "a", "rest.token");
     let old = token();
     let (code, _, err) = cluster.at("a", &["rotate", "--yes"]);
@@ -57,14 +58,14 @@ fn rotates(make: &EngineSetup) {
         assert!(after.lines().all(|hash| !before.contains(hash)), "{member}: {after}");
     }
 
-    cluster.place(crate::common::cluster::Spec { more: make.config.clone(), ..data("c") });
+    cluster.place(Spec { more: make.config.clone(), ..data("c") });
     cluster.join("c");
     cluster.until_healthy();
     cluster.kill_members(&["a"]);
     let writer = Writer::through(&cluster, "b", 1_000_000);
     writer.goes_on(20);
     writer.stop();
-    has_rows(&cluster, Cluster::last_change(&cluster)["primary"].as_str().unwrap(), &written);
+    has_rows(&cluster, cluster.last_change()["primary"].as_str().unwrap(), &written);
 }
 
 #[test]
@@ -80,7 +81,7 @@ fn mysql_sites_rotate_together() {
 
 fn rotates_with_a_standby_site(make: &EngineSetup) {
     let east = cluster(make, &["a"]);
-    let spec = |name| crate::common::cluster::Spec { more: make.config.clone(), ..data(name) };
+    let spec = |name| Spec { more: make.config.clone(), ..data(name) };
     let west = east.standby_site(vec![spec("x"), spec("y")], &[]);
     // No standby slows this primary down. A writer without pauses would outrun the other site, and
     // would wait in the switchover until that has caught up.

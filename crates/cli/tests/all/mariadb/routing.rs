@@ -1,12 +1,14 @@
 //! Tests of routing in MariaDB and MySQL clusters.
 
-use crate::common::until;
+use crate::mariadb::operations::wait_for_value;
 use crate::mariadb::rig::{
-    EngineSetup, MARIADB, Writer, administer, cluster, connect, has_rows, routed, trust,
+    EngineSetup, MARIADB, Writer, administer, cluster, connect, has_code, has_rows, routed, trust,
 };
 use sempre_mysql::{Error, Session};
 use std::net::IpAddr;
 use tokio::net::TcpSocket;
+
+const ACCESS_DENIED: u16 = 1045;
 
 #[test]
 fn sessions_outlive_their_primary() {
@@ -29,7 +31,8 @@ fn sessions_move_although_the_routing_member_has_outdated_accounts() {
             Session::over(stream, None, user, password).await
         })
     };
-    assert!(log_in("altered", "old").is_err() && log_in("created", "wrong").is_err());
+    has_code(log_in("altered", "old"), ACCESS_DENIED);
+    has_code(log_in("created", "wrong"), ACCESS_DENIED);
     let sessions = ["created", "altered"].map(|user| log_in(user, "x").unwrap());
     cluster.switchover(&["--to", "c"]);
     for mut session in sessions {
@@ -42,7 +45,7 @@ fn switchover_resumes_clients_and_events_and_waits_for_a_transaction_that_outlas
     let cluster = cluster(&MARIADB, &["a", "b"]);
     let level = sempre_model::FeatureLevel::SUPPORTED.0;
     cluster.until_status("switchovers wait", |it| it["feature_level"] == level);
-    cluster.ok(&["config", "set", "drain_timeout_ms=5s", "switchover_wait_ms=60s"]);
+    cluster.ok(&["config", "set", "drain_timeout_ms=15s", "switchover_wait_ms=60s"]);
     // The transaction of a monitor delays nothing until it writes.
     let monitor = "CREATE USER m IDENTIFIED BY 'x'; GRANT PROCESS ON *.* TO m; \
         GRANT ALL ON t.* TO m; SET GLOBAL event_scheduler = ON";
@@ -54,11 +57,8 @@ fn switchover_resumes_clients_and_events_and_waits_for_a_transaction_that_outlas
     });
     runtime.block_on(session.run(["BEGIN"])).unwrap();
     runtime.block_on(session.query("SELECT COUNT(*) FROM t.w")).unwrap();
-    let until_scheduler_is = |value: &str| {
-        cluster.until(&format!("the scheduler is {value}"), |cluster| {
-            (administer(cluster, "a", "SELECT @@event_scheduler").trim() == value).then_some(())
-        })
-    };
+    let until_scheduler_is =
+        |value| wait_for_value(&cluster, "a", "SELECT @@event_scheduler", value);
     std::thread::scope(|scope| {
         let change = scope.spawn(|| cluster.switchover(&["--to", "b"]));
         until_scheduler_is("OFF");
@@ -96,11 +96,18 @@ fn the_account_is_chosen_by_the_clients_address() {
         })
     };
     assert_eq!(account("ann").unwrap(), "ann@127.0.0.77");
-    assert!(account("bob").is_err() && account("root").is_err());
-    let networks = || administer(&cluster, "a", "SELECT @@proxy_protocol_networks");
-    let listed = networks();
+    // MariaDB checks an unknown account like a random other one, which may use a socket's credentials.
+    for user in ["bob", "root"] {
+        let error = account(user).unwrap_err();
+        assert!(
+            matches!(error, Error::Server { code: ACCESS_DENIED | 1698, .. }),
+            "{user}: {error}"
+        );
+    }
+    let networks = "SELECT @@proxy_protocol_networks";
+    let listed = administer(&cluster, "a", networks);
     administer(&cluster, "a", "SET GLOBAL proxy_protocol_networks = ''");
-    until("the agent has restored the list", || (networks() == listed).then_some(()));
+    wait_for_value(&cluster, "a", networks, listed.trim_end());
     administer(&cluster, "a", "SELECT * FROM information_schema.METADATA_LOCK_INFO");
     cluster.until_healthy();
 }

@@ -3,8 +3,8 @@
 use crate::{
     common::cluster::Cluster,
     mariadb::{
-        operations::{patient, wait_for_value},
-        rig::{MARIADB, administer, mysql},
+        operations::wait_for_value,
+        rig::{MARIADB, administer, cluster, mysql},
     },
 };
 
@@ -14,7 +14,7 @@ fn server_log(cluster: &Cluster, member: &str, file: &str) -> String {
 
 #[test]
 fn mariadb_logs_no_aborted_connection_of_the_agent() {
-    let cluster = patient(&MARIADB, &["a", "b"]);
+    let cluster = cluster(&MARIADB, &["a", "b"]);
     cluster.switchover(&["--to", "b"]);
     cluster.until_healthy();
     // The server ends the sessions of `a` when it shuts down.
@@ -27,7 +27,7 @@ fn mariadb_logs_no_aborted_connection_of_the_agent() {
 #[test]
 #[ignore = "needs MySQL"]
 fn mysql_is_shut_down_cleanly_for_a_restart_that_holds_up_no_standby() {
-    let cluster = patient(&mysql(), &["a", "b"]);
+    let cluster = cluster(&mysql(), &["a", "b"]);
     let restart = |cluster: &Cluster, member| {
         let shutdowns =
             || server_log(cluster, member, "mysql.log").matches("Shutdown complete").count();
@@ -40,7 +40,7 @@ fn mysql_is_shut_down_cleanly_for_a_restart_that_holds_up_no_standby() {
     wait_for_value(&cluster, "b", "SELECT COUNT(*) FROM t.w", "1");
     drop(cluster);
 
-    let alone = patient(&mysql(), &["a"]);
+    let alone = self::cluster(&mysql(), &["a"]);
     restart(&alone, "a");
     administer(&alone, "a", "INSERT INTO t.w VALUES (1)");
 }

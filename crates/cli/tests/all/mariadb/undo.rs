@@ -2,14 +2,12 @@
 
 use crate::{
     common::{cluster::Cluster, told, until},
-    mariadb::rig::{EngineSetup, MARIADB, administer, cluster_of},
+    mariadb::rig::{EngineSetup, MARIADB, administer, client, cluster_of, server_file},
 };
 use serde_json::Value;
 use std::{
-    fs::{self, File, Permissions},
-    os::unix::fs::PermissionsExt,
+    fs::File,
     path::{Path, PathBuf},
-    process::Command,
 };
 
 /// The table with all column types, and its quoted name.
@@ -20,18 +18,13 @@ const QUOTED: &str = "`a``.b; c\\`";
 struct Site {
     cluster: Cluster,
     is_mariadb: bool,
-    /// A directory that the members can write.
-    dir: PathBuf,
 }
 
 impl Site {
-    fn start(engine: &EngineSetup, topology: &str, names: &[&str]) -> Self {
+    fn start(engine: &EngineSetup, topology: &'static str, names: &[&str]) -> Self {
         let cluster = cluster_of(engine, topology, names);
-        let dir = cluster.member("a").dir.with_file_name("files");
-        fs::create_dir(&dir).unwrap();
-        fs::set_permissions(&dir, Permissions::from_mode(0o777)).unwrap();
-        cluster.ok(&["backup", "init", "main", "--dir", dir.join("repository").to_str().unwrap()]);
-        Self { cluster, is_mariadb: engine.name == "mariadb", dir }
+        cluster.add_repository();
+        Self { cluster, is_mariadb: engine.name == "mariadb" }
     }
 
     fn sql(&self, statements: &str) -> String {
@@ -44,9 +37,7 @@ impl Site {
 
     /// Loads a file with the stock client.
     fn load(&self, database: &str, file: &Path) {
-        let socket = if self.is_mariadb { "run/mariadb.sock" } else { "run/mysql.sock" };
-        let mut client = Command::new("mariadb");
-        client.args(["--no-defaults", "--socket"]).arg(self.cluster.member("a").dir.join(socket));
+        let mut client = client(&server_file(&self.cluster, "a", "sock").unwrap());
         let output = client.arg(database).stdin(File::open(file).unwrap()).output().unwrap();
         let (code, _, err) = told(output);
         assert_eq!(code, 0, "{}: {err}", file.display());
@@ -55,8 +46,8 @@ impl Site {
     /// The result of `backup find`, once it has this many operations.
     fn find(&self, count: usize, arguments: &[&str]) -> Vec<Value> {
         let found = until("the operations are archived", || {
-            let out = self.cluster.ok(&[&["--json", "backup", "find"], arguments].concat());
-            let found = serde_json::from_str::<Value>(&out).unwrap()["found"].take();
+            let found =
+                self.cluster.json(&[&["backup", "find"], arguments].concat())["found"].take();
             found.as_array().filter(|found| found.len() >= count).cloned()
         });
         assert_eq!(found.len(), count, "{found:#?}");
@@ -123,7 +114,7 @@ fn summary(found: &[Value]) -> Vec<String> {
     found.iter().map(line).collect()
 }
 
-fn mistakes_are_found_and_undone(engine: &EngineSetup, topology: &str, names: &[&str]) {
+fn mistakes_are_found_and_undone(engine: &EngineSetup, topology: &'static str, names: &[&str]) {
     let site = Site::start(engine, topology, names);
     site.load("t", &fixture("shop.sql"));
     if site.is_mariadb {
@@ -197,7 +188,7 @@ fn mistakes_are_found_and_undone(engine: &EngineSetup, topology: &str, names: &[
     }
     assert_eq!(site.content("shop"), damaged);
 
-    let dump = site.dir.join("shop.sql");
+    let dump = site.cluster.shared_dir("dumps").join("shop.sql");
     site.restore("b", before, &["shop", "--dump", dump.to_str().unwrap()]);
     site.sql("CREATE DATABASE loaded");
     site.load("loaded", &dump);

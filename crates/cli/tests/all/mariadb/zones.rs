@@ -5,7 +5,7 @@ use crate::{
     mariadb::rig::{EngineSetup, MARIADB, Writer, cluster_with, has_rows, mysql},
 };
 
-fn fails_over_and_back(make: &EngineSetup, topology: &str) {
+fn fails_over_and_back(make: &EngineSetup, topology: &'static str) {
     let mut cluster = cluster_with(make, topology, zones::members());
     let writer = zones::fails_over_and_back(&mut cluster, |cluster| {
         let writer = Writer::through(cluster, "m2", 0);

@@ -78,7 +78,7 @@ fn manual_step_down_and_shutdown_are_followed(cluster: &Cluster) {
     cluster.until_healthy();
 
     cluster.ok(&["pause"]);
-    eval(&uri(cluster, "m3", 0), "admin.command('shutdown')").unwrap_err();
+    rig::fails(&uri(cluster, "m3", 0), "admin.command('shutdown')", "AutoReconnect");
     cluster.until_condition(Condition::DatabaseDown, "a paused cluster does not restart it");
     cluster.ok(&["resume"]);
     cluster.until_healthy();
@@ -97,8 +97,13 @@ fn index_build_outlives_a_switchover(cluster: &Cluster) {
     on(cluster, "m1", "admin.command('replSetFreeze', 0)");
     cluster.switchover(&["--to", "m1"]);
     on(cluster, "m3", "admin.command('fsyncUnlock')");
-    // `createIndexes` cannot be retried, but the build goes on.
-    build.join().unwrap().unwrap_err();
+    // `createIndexes` cannot be retried, but the build goes on. The router may close the connection
+    // before the server answers.
+    let error = build.join().unwrap().unwrap_err();
+    assert!(
+        error.contains("InterruptedDueToReplStateChange") || error.contains("AutoReconnect"),
+        "{error}"
+    );
     until_on(cluster, "m1", "'late_1' in app.rows.index_information()", true);
     cluster.until_healthy();
 }
@@ -133,8 +138,8 @@ fn parameters_are_checked_applied_and_survive_exhausted_connections() {
     assert_eq!(eval(&encrypted, value).unwrap(), 70_000);
     cluster.ok(&["restart", "m1"]);
     cluster.until_primary();
-    eval(&(uri(&cluster, "m1", 0) + "&serverSelectionTimeoutMS=1000"), "admin.command('ping')")
-        .unwrap_err();
+    let plain = uri(&cluster, "m1", 0) + "&serverSelectionTimeoutMS=1000";
+    rig::fails(&plain, "admin.command('ping')", "ServerSelectionTimeoutError");
 
     cluster.kill_agent("m1");
     let clients: Vec<_> =
@@ -154,9 +159,9 @@ fn parameters_are_checked_applied_and_survive_exhausted_connections() {
 #[ignore = "needs MongoDB"]
 fn cluster_is_not_writable_while_a_needed_member_is_locked() {
     let cluster = rig::start(vec![data("m1"), data("m2")]);
-    for name in ["m1", "m2"] {
+    for (name, condition) in [("m1", Condition::NotWritable), ("m2", Condition::ServerLocked)] {
         rig::on(&cluster, name, "admin.command('fsync', lock=True)['ok']");
-        cluster.until_warning("fsyncLock");
+        cluster.until_condition(condition, "fsyncLock");
         assert_eq!(cluster.status().unwrap()["writable"], false);
         rig::on(&cluster, name, "admin.command('fsyncUnlock')['ok']");
         cluster.until_field("/writable", true);
@@ -166,7 +171,7 @@ fn cluster_is_not_writable_while_a_needed_member_is_locked() {
 #[test]
 #[ignore = "needs MongoDB"]
 fn index_build_that_waits_for_a_lost_voter_is_reported() {
-    let mut cluster = rig::start(vec![data("m1"), data("m2"), data("m3")]);
+    let mut cluster = rig::start(rig::three());
     on(&cluster, "m1", "app.rows.insert_one({'n': 1}).acknowledged");
     cluster.kill_members(&["m3"]);
     let address = uri(&cluster, "m1", READ_WRITE);
@@ -182,10 +187,10 @@ fn index_build_that_waits_for_a_lost_voter_is_reported() {
 #[test]
 #[ignore = "needs MongoDB"]
 fn cluster_with_a_locked_secondary_does_not_claim_to_survive_a_loss() {
-    let cluster = rig::start(vec![data("m1"), data("m2"), data("m3")]);
+    let cluster = rig::start(rig::three());
     cluster.until_field("/survives/any_member", true);
     on(&cluster, "m2", "admin.command('fsync', lock=True)['ok']");
-    cluster.until_warning("fsyncLock");
+    cluster.until_condition(Condition::ServerLocked, "m2");
     assert_eq!(cluster.status().unwrap()["survives"]["any_member"], false);
     on(&cluster, "m2", "admin.command('fsyncUnlock')['ok']");
     cluster.until_field("/survives/any_member", true);

@@ -8,6 +8,7 @@ use crate::{
     },
     mongodb::rig::{self, READ_WRITE, eval, until_on},
 };
+use sempre_model::Condition;
 use sempre_test_support::user::instead_of_root;
 use serde_json::{Value, json};
 use std::{
@@ -80,7 +81,7 @@ fn stand_alone_server_is_adopted_and_foreign_data_is_left_alone() {
     cluster.join("m2");
     cluster.until_warning("is used by a server outside the replica set test");
     assert_eq!(eval(&anonymous(&cluster, "m2"), "app.rows.find_one()['_id']").unwrap(), "m2");
-    eval(&anonymous(&cluster, "m2"), "admin.command('shutdown')").unwrap_err();
+    rig::fails(&anonymous(&cluster, "m2"), "admin.command('shutdown')", "AutoReconnect");
     cluster.until_warning("holds a database from outside the replica set test");
     let old = cluster.folder.path().join("m2-old");
     assert!(old.join("app").is_dir() && !old.join("sempre.json").exists());
@@ -112,7 +113,7 @@ fn running_replica_set_is_adopted_one_server_at_a_time() {
     let third = system(&hosts[2], "directConnection=true");
     eval(&third, &initiate).unwrap();
     until("the third server is the primary", || {
-        eval(&third, "admin.command('replSetStepUp')").ok()
+        eval(&third, "admin.command('hello')['isWritablePrimary']").ok().filter(|it| *it == true)
     });
     let create = "admin.command('createUser', 'shop', pwd='secret', roles=['root'])";
     eval(&system(&hosts.join(","), "replicaSet=shop"), create).unwrap();
@@ -122,10 +123,7 @@ fn running_replica_set_is_adopted_one_server_at_a_time() {
     assert!(rig::init(&mut cluster).contains("stays in the replica set shop"));
     for (index, name) in names.into_iter().enumerate() {
         if index > 0 {
-            cluster.until_warning(&format!(
-                "{} is in the replica set, but is not a member",
-                hosts[index]
-            ));
+            cluster.until_condition(Condition::UnmanagedServerInSet, &hosts[index]);
             cluster.join(name);
         }
         cluster.until(&format!("{name} is adopted"), |cluster| {

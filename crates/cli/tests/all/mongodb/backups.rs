@@ -10,6 +10,7 @@ use crate::{
     mongodb::rig::{self, Load, READ_WRITE, eval, on, until_on, uri},
 };
 use nix::{sys::signal::Signal, unistd::Pid};
+use sempre_model::Condition;
 use serde_json::{Value, json};
 use std::{
     fs,
@@ -55,9 +56,7 @@ pub fn last_entry(uri: &str, filter: &str) -> String {
 /// Waits until the archive has the primary's whole oplog. Returns its last timestamp.
 pub fn until_archived(cluster: &Cluster, uri: &str) -> String {
     let last = last_entry(uri, "{}");
-    let (seconds, counter) = last.split_once(':').unwrap();
-    let wanted = seconds.parse::<u64>().unwrap() << 32 | counter.parse::<u64>().unwrap();
-    cluster.until_flushed(wanted);
+    cluster.until_flushed(rig::position(&last));
     last
 }
 
@@ -103,11 +102,8 @@ pub fn restore(cluster: &Cluster, target: &Path, options: &[&str]) -> Value {
 #[test]
 #[ignore = "needs MongoDB"]
 fn restore_has_exactly_the_data_at_its_target() {
-    let mut cluster = Cluster::configure(vec![data("m1"), data("m2"), witness("w1")]);
-    for name in ["m1", "m2"] {
-        rig::set_own_file(&mut cluster, name, &json!({"storage": {"directoryPerDB": true}}), "");
-    }
-    rig::form(&mut cluster);
+    let own = json!({"storage": {"directoryPerDB": true}});
+    let cluster = rig::start_with(vec![data("m1"), data("m2"), witness("w1")], &own);
     let primary = uri(&cluster, &cluster.until_primary(), 0);
     let fill = "app[n].insert_many({'_id': i, 'v': i} for i in range(1000)) for n in 'abc'";
     run(&primary, &[&format!("[{fill}]"), "client.rollback.c.insert_one({})"]);
@@ -168,7 +164,8 @@ fn restore_has_exactly_the_data_at_its_target() {
     assert_eq!(drill["checks"], json!(["validate", check]));
 }
 
-fn children(parent: Pid) -> Vec<Pid> {
+/// The child processes of a process.
+pub fn children(parent: Pid) -> Vec<Pid> {
     let tasks = fs::read_dir(format!("/proc/{parent}/task")).into_iter().flatten().flatten();
     let lists = tasks.filter_map(|task| fs::read_to_string(task.path().join("children")).ok());
     let all = lists.collect::<Vec<_>>().join(" ");
@@ -273,13 +270,9 @@ while writer.is_alive():
 #[test]
 #[ignore = "needs MongoDB"]
 fn copy_under_eviction_and_ddl_is_consistent() {
-    let mut cluster = Cluster::configure(vec![data("m1"), data("m2"), witness("w1")]);
     // A small cache makes the server write to the files that are being copied.
     let own = json!({"storage": {"syncPeriodSecs": 2, "wiredTiger": {"engineConfig": {"configString": "cache_size=40M"}}}});
-    for name in ["m1", "m2"] {
-        rig::set_own_file(&mut cluster, name, &own, "");
-    }
-    rig::form(&mut cluster);
+    let cluster = rig::start_with(vec![data("m1"), data("m2"), witness("w1")], &own);
     let names = [rig::standbys(&cluster).remove(0), cluster.until_primary()];
     let primary = uri(&cluster, &names[1], 0);
     let rows = "[{'_id': k * 1000 + i, 'b': __import__('os').urandom(500)} for i in range(1000)]";
@@ -392,7 +385,7 @@ fn oplog_that_has_rolled_past_the_archive_is_a_gap() {
     });
     cluster.run("m1");
     until_archived(&cluster, &primary);
-    cluster.until_warning("missing");
+    cluster.until_condition(Condition::ArchiveGap, "");
     let target = cluster.shared_dir("restores").join("data");
     // The gap starts another backup, from which a restore would succeed.
     let first = first["id"].as_str().unwrap();

@@ -112,7 +112,11 @@ def load(client):
 def main():
     with pymongo.MongoClient(sys.argv[2], event_listeners=[FailureLog()]) as client:
         names = {"client": client, "admin": client.admin, "app": client.app, "pymongo": pymongo}
-        result = load(client) if sys.argv[1] == "load" else eval(sys.argv[3], names)
+        try:
+            result = load(client) if sys.argv[1] == "load" else eval(sys.argv[3], names)
+        except pymongo.errors.PyMongoError as error:
+            # A test can name the exception or any of its base classes.
+            sys.exit(f"{[kind.__name__ for kind in type(error).mro()]}: {error}")
         print(json_util.dumps(result))
 
 

@@ -1,9 +1,6 @@
 //! Scrubs of WiredTiger's files, and the repair of a damaged primary.
 
-use crate::{
-    common::cluster::data,
-    mongodb::rig::{self, Load, READ_WRITE, on, until_on},
-};
+use crate::mongodb::rig::{self, Load, READ_WRITE, on, until_on};
 use std::{
     fs::{self, File},
     os::unix::fs::FileExt,
@@ -16,7 +13,7 @@ const MARK: &str = "0123456789abcdef";
 #[test]
 #[ignore = "needs MongoDB"]
 fn mongodb_primary_with_a_damaged_block_is_replaced_and_cloned() {
-    let cluster = rig::start(vec![data("m1"), data("m2"), data("m3")]);
+    let cluster = rig::start(rig::three());
     let primary = cluster.until_primary();
     let load = Load::start(&rig::uri(&cluster, &primary, READ_WRITE));
     on(&cluster, &primary, &format!("app.kept.insert_one({{'_id': '{MARK}'}}).acknowledged"));

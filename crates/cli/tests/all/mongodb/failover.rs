@@ -25,7 +25,9 @@ fn replaced(cluster: &Cluster, old: &str, cause: &str) {
 #[test]
 #[ignore = "needs MongoDB"]
 fn clients_see_no_error_in_a_switchover_a_crash_a_hang_and_a_restart() {
-    let mut cluster = rig::start(vec![data("m1"), data("m2"), data("m3")]);
+    let mut cluster = rig::start(rig::three());
+    // A hung server is restarted after four times this.
+    cluster.ok(&["config", "set", "hang_ms=5s"]);
     set_is_secure_and_routed(&cluster);
     let load = Load::start(&(uri(&cluster, "m2", READ_WRITE) + &rig::tls(&cluster)));
     cluster.switchover(&["--to", "m3"]);
@@ -47,7 +49,7 @@ fn clients_see_no_error_in_a_switchover_a_crash_a_hang_and_a_restart() {
 
 fn set_is_secure_and_routed(cluster: &Cluster) {
     let anonymous = format!("mongodb://{}/?directConnection=true", rig::host(cluster, "m1"));
-    assert!(eval(&anonymous, "app.rows.find_one()").unwrap_err().contains("authentication"));
+    rig::fails(&anonymous, "app.rows.find_one()", "authentication");
     let mode = on(cluster, "m2", "admin.command('getParameter', tlsMode=1)['tlsMode']");
     assert_eq!(mode, "preferTLS");
     let defaults = on(cluster, "m1", "admin.command('getDefaultRWConcern')");
@@ -99,7 +101,6 @@ fn demo_serves_nodejs_mongosh_and_mongodump_through_a_switchover_and_a_crash() {
     let demo = Demo::start("demo", &["--engine", "mongodb"]);
     let uri = demo.text("read_write");
     let run = |arguments: &[&str]| demo.sempre(arguments);
-    assert_eq!(run(&["config", "set", "detect_ms=3s", "hang_ms=5s", "sync_timeout_ms=3s"]).0, 0);
     let healthy = |after: u64| {
         crate::common::until("the demo is healthy", || {
             let status: serde_json::Value =
@@ -144,9 +145,8 @@ fn demo_serves_nodejs_mongosh_and_mongodump_through_a_switchover_and_a_crash() {
 #[test]
 #[ignore = "needs MongoDB"]
 fn secondary_that_fails_with_unapplied_writes_loses_its_vote() {
-    let mut cluster = Cluster::configure(vec![data("m1"), data("m2"), witness("w")]);
-    rig::set_own_file(&mut cluster, "m2", &json!({"setParameter": {"enableTestCommands": 1}}), "");
-    rig::form(&mut cluster);
+    let own = json!({"setParameter": {"enableTestCommands": 1}});
+    let mut cluster = rig::start_with(vec![data("m1"), data("m2"), witness("w")], &own);
     rig::until_electable(&cluster);
     on(
         &cluster,
@@ -196,7 +196,7 @@ fn with_a_witness_majority_writes_outlive_the_secondary_unless_strict() {
     cluster.kill_members(&["m2"]);
     assert_eq!(cluster.until_warning("strict=false")["writable"], false);
     let write = "app.rows.with_options(write_concern=pymongo.WriteConcern('majority', 4000)).insert_one({})";
-    assert!(eval(&uri(&cluster, "m1", 0), write).unwrap_err().contains("WTimeoutError"));
+    rig::fails(&uri(&cluster, "m1", 0), write, "WTimeoutError");
     cluster.run("m2");
     cluster.until_healthy();
 

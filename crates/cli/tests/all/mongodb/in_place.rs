@@ -5,7 +5,7 @@ use crate::{
     mongodb::{
         backups::{Plain, alone, defaults, restore, run, until_archived},
         ledger::{STORED, Target, Writers},
-        rig::{self, READ_WRITE, eval, on, until_on, uri},
+        rig::{self, READ_WRITE, on, until_on, uri},
     },
 };
 use sempre_member::clock::now_unix_ms;
@@ -52,7 +52,7 @@ fn stopped_ms(cluster: &Cluster) -> u64 {
 #[test]
 #[ignore = "needs MongoDB"]
 fn restore_in_place_is_not_undone_by_a_member_that_missed_it() {
-    let mut cluster = rig::start(vec![data("m1"), data("m2"), data("m3")]);
+    let mut cluster = rig::start(rig::three());
     let writers = Writers::start(&uri(&cluster, "m1", READ_WRITE));
     let before = make_mistake(&cluster);
     let (seconds, counter) = before.split_once(':').unwrap();
@@ -66,7 +66,7 @@ fn restore_in_place_is_not_undone_by_a_member_that_missed_it() {
     assert_eq!(result["primary"], "m2");
     assert_eq!(cluster.last_change()["cause"], "restored_in_place");
     until_on(&cluster, "m1", ROWS, json!([1, 2, 3]));
-    assert!(eval(&uri(&cluster, "m3", 0), "admin.command('replSetStepUp')").is_err());
+    rig::fails(&uri(&cluster, "m3", 0), "admin.command('replSetStepUp')", "CommandFailed");
     assert!(on(&cluster, "m3", TERM).as_u64() < result["generation"].as_u64());
     writers.until_progress();
 

@@ -1,15 +1,13 @@
 //! Restores across a failover, a cluster that is rebuilt from its repository, and seeded members.
 
 use crate::{
-    common::{
-        cluster::{Cluster, data, signal},
-        text,
-    },
+    common::cluster::{Cluster, data, signal},
     mongodb::{
         backups::{Plain, alone, during_backup, restore, run, until_archived},
         ledger::{Ledger, STORED, Target, Writers},
-        rig::{self, READ_WRITE, on, standbys, until_on, uri},
+        rig::{self, READ_WRITE, on, standbys, stop_replication, until_on, uri},
     },
+    scenario::restore_into,
 };
 use nix::sys::signal::Signal;
 use rand::seq::IndexedRandom;
@@ -27,33 +25,23 @@ pub fn clones(cluster: &Cluster, name: &str) -> usize {
     log.matches("Starting initial sync attempt").count()
 }
 
-/// The options that name the cluster's repository without the cluster.
-fn repository_options(cluster: &Cluster) -> [String; 4] {
-    let (dir, key) = (cluster.folder.path().join("repository"), cluster.save_key());
-    ["--dir", text(&dir), "--key-file", text(&key)].map(String::from)
+/// The repository of a cluster, and a file with its key.
+fn repository_of(cluster: &Cluster) -> [PathBuf; 2] {
+    [cluster.folder.path().join("repository"), cluster.save_key()]
 }
 
-/// Creates a cluster on `name` from the repository, and waits until its administrator can log in.
-fn init_from_backup(cluster: &mut Cluster, name: &str, repository: &[String], more: &[&str]) {
-    let repository: Vec<_> = repository.iter().map(String::as_str).collect();
-    cluster.ok_at(name, &[&["init", "--from-backup"], &repository[..], more].concat());
-    cluster.run(name);
+/// Creates a cluster on `n1` from the repository, and waits until its administrator can log in.
+fn init_from_backup(cluster: &mut Cluster, [dir, key]: &[PathBuf; 2], more: &[&str]) {
+    restore_into(cluster, (dir, key), more);
     cluster.until_primary();
-    until_on(cluster, name, HOSTS, json!([rig::host(cluster, name)]));
+    until_on(cluster, "n1", HOSTS, json!([rig::host(cluster, "n1")]));
     let expires =
         "client.admin.command({'getParameter': 1, 'ttlMonitorEnabled': 1})['ttlMonitorEnabled']";
-    assert_eq!(on(cluster, name, expires), more.contains(&"--take-over"));
+    assert_eq!(on(cluster, "n1", expires), more.contains(&"--take-over"));
 }
 
 /// Kills the primary `m1` while `m3` is being backed up. `m1` has a write that no other member has.
 fn fail_over_during_backup(cluster: &mut Cluster) {
-    let stop_replication = |cluster: &Cluster, mode: &str| {
-        let command =
-            format!("admin.command('configureFailPoint', 'stopReplProducer', mode='{mode}')");
-        for name in ["m2", "m3"] {
-            on(cluster, name, &command);
-        }
-    };
     cluster.ok(&["config", "set", "backup_max_bytes_per_s=4000000"]);
     let (code, _, error) = during_backup(cluster, ("m3", &uri(cluster, "m3", 0)), |_, _| {
         stop_replication(cluster, "alwaysOn");
@@ -75,12 +63,8 @@ fn fail_over_during_backup(cluster: &mut Cluster) {
 /// Runs writers through a failover and a re-synced primary. Returns their ledger, and the periods
 /// before the failover, after it, and on the re-synced primary.
 fn write_history() -> (Cluster, Ledger, [(u64, u64); 3]) {
-    let mut cluster = Cluster::configure(vec![data("m1"), data("m2"), data("m3")]);
-    for name in ["m1", "m2", "m3"] {
-        let own = json!({"setParameter": {"enableTestCommands": 1}});
-        rig::set_own_file(&mut cluster, name, &own, "");
-    }
-    rig::form(&mut cluster);
+    let own = json!({"setParameter": {"enableTestCommands": 1}});
+    let mut cluster = rig::start_with(rig::three(), &own);
     cluster.ok(&["config", "set", "mongodb.cursorTimeoutMillis=70000"]);
     let filler =
         "app.filler.insert_many({'x': __import__('os').urandom(100000)} for _ in range(80))";
@@ -133,11 +117,11 @@ fn acknowledged_writes_are_restored_across_a_failover_and_into_a_new_cluster() {
     restore_random_points(&old, &ledger, &periods, 1);
 
     // Only the repository and its key are left.
-    let (repository, mut old) = (repository_options(&old), old);
+    let (repository, mut old) = (repository_of(&old), old);
     old.kill_members(&["m1", "m2", "m3"]);
     old.members.iter().for_each(|member| fs::remove_dir_all(&member.dir).unwrap());
     let mut cluster = Cluster::configure(vec![data("n1"), data("n2")]);
-    init_from_backup(&mut cluster, "n1", &repository, &["--take-over"]);
+    init_from_backup(&mut cluster, &repository, &["--take-over"]);
     ledger.expect(&on(&cluster, "n1", STORED), Target::Time(u64::MAX), None);
     assert_eq!(on(&cluster, "n1", ROLLED_BACK), 0);
     let timeout = "admin.command('getParameter', 1, cursorTimeoutMillis=1)['cursorTimeoutMillis']";
@@ -178,7 +162,7 @@ fn copy_of_a_running_cluster_is_separate_and_has_its_storage_layout() {
 
     let mut copy = Cluster::configure(vec![data("n1")]);
     let options = ["--to-oplog", &target, "--cluster", "copy"];
-    init_from_backup(&mut copy, "n1", &repository_options(&original), &options);
+    init_from_backup(&mut copy, &repository_of(&original), &options);
     run(&uri(&copy, "n1", 0), &["app.rows.insert_one({'_id': 'own'})"]);
     let rows = "sorted(app.rows.distinct('_id'))";
     assert_eq!(on(&copy, "n1", rows), json!(["early", "own"]));

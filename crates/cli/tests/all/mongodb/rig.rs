@@ -1,8 +1,11 @@
 //! Test fixture: a MongoDB cluster and its clients.
 
-use crate::common::{
-    cluster::{Cluster, Spec},
-    told, until,
+use crate::{
+    common::{
+        cluster::{Cluster, Spec, data},
+        told, until,
+    },
+    scenario::database::{Database, found},
 };
 use nix::unistd::Pid;
 use serde_json::{Value, json};
@@ -13,8 +16,6 @@ use std::{
     process::{Child, ChildStdout, Command, Stdio},
 };
 
-/// Other tests share the processors, and none here measures how fast a silent server is detected.
-const PATIENT: [&str; 3] = ["detect_ms=3s", "hang_ms=5s", "sync_timeout_ms=3s"];
 const CLIENT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/all/mongodb/client.py");
 /// The offsets of the routed ports from the database port.
 pub const READ_WRITE: u16 = 1;
@@ -30,28 +31,31 @@ pub fn program(name: &str) -> PathBuf {
 
 /// Creates the cluster on its first member, and starts that member.
 pub fn init(cluster: &mut Cluster) -> String {
-    let first = cluster.members[0].spec.name.clone();
-    let mut arguments = vec!["init", "--cluster", "test", "--engine", "mongodb"];
-    arguments.extend(PATIENT.iter().flat_map(|set| ["--set", set]));
-    let (code, _, advice) = cluster.at(&first, &arguments);
-    assert_eq!(code, 0, "{advice}");
-    cluster.run(&first);
-    advice
+    found(cluster, &["--cluster", "test", "--engine", "mongodb"])
 }
 
 /// Forms a cluster of all configured members.
 pub fn form(cluster: &mut Cluster) {
-    init(cluster);
-    cluster.until_primary();
-    let others: Vec<_> = cluster.members[1..].iter().map(|m| m.spec.name.clone()).collect();
-    others.iter().for_each(|name| cluster.join(name));
-    cluster.until_healthy();
+    Database::Mongodb.form(cluster);
 }
 
 pub fn start(specs: Vec<Spec>) -> Cluster {
-    let mut cluster = Cluster::configure(specs);
-    form(&mut cluster);
+    Database::Mongodb.cluster_of(specs)
+}
+
+/// Like `start`, with this `mongod.conf` on each data member.
+pub fn start_with(specs: Vec<Spec>, own: &Value) -> Cluster {
+    let mut cluster = Cluster::configure(specs.clone());
+    for spec in specs.iter().filter(|spec| !spec.witness) {
+        set_own_file(&mut cluster, &spec.name, own, "");
+    }
+    Database::Mongodb.form(&mut cluster);
     cluster
+}
+
+/// The data members `m1`, `m2` and `m3`.
+pub fn three() -> Vec<Spec> {
+    ["m1", "m2", "m3"].map(data).into()
 }
 
 /// Gives a member a `mongod.conf` of its own, and further lines of `[mongodb]`.
@@ -80,6 +84,12 @@ pub fn host(cluster: &Cluster, name: &str) -> String {
     format!("{}:{}", cluster.member(name).address, cluster.member(name).port)
 }
 
+/// The position in the status of an oplog timestamp such as `1700000000:1`.
+pub fn position(stamp: &str) -> u64 {
+    let (seconds, counter) = stamp.split_once(':').unwrap();
+    seconds.parse::<u64>().unwrap() << 32 | counter.parse::<u64>().unwrap()
+}
+
 /// The options that make a client use TLS and verify the server.
 pub fn tls(cluster: &Cluster) -> String {
     format!("&tls=true&tlsCAFile={}", cluster.members[0].dir.join("tls/ca.pem").display())
@@ -95,6 +105,21 @@ fn client(arguments: &[&str]) -> Command {
 pub fn eval(uri: &str, expression: &str) -> Result<Value, String> {
     let (code, out, err) = told(client(&["eval", uri, expression]).output().unwrap());
     if code == 0 { Ok(serde_json::from_str(&out).unwrap()) } else { Err(err) }
+}
+
+/// Asserts that an expression fails with these words, such as the name of an exception or an error.
+#[track_caller]
+pub fn fails(uri: &str, expression: &str, words: &str) {
+    let error = eval(uri, expression).unwrap_err();
+    assert!(error.contains(words), "{expression}: {error}");
+}
+
+/// Turns the replication of `m2` and `m3` off with `alwaysOn`, or on again with `off`.
+pub fn stop_replication(cluster: &Cluster, mode: &str) {
+    let command = format!("admin.command('configureFailPoint', 'stopReplProducer', mode='{mode}')");
+    for name in ["m2", "m3"] {
+        on(cluster, name, &command);
+    }
 }
 
 /// Evaluates an expression directly on a member's server.

@@ -2,7 +2,7 @@
 
 use crate::{
     common::cluster::data,
-    mongodb::rig::{Load, READ_WRITE, eval, password, start, tls, uri},
+    mongodb::rig::{Load, READ_WRITE, eval, fails, password, start, tls, uri},
 };
 
 #[test]
@@ -20,7 +20,7 @@ fn rotation_replaces_all_but_the_key_of_the_replica_set() {
     cluster.ok(&["rotate", "admin-password", "--yes"]);
     assert_ne!(password(&cluster), old);
     let count = "app.counters.count_documents({})";
-    assert!(eval(&old_uri, count).unwrap_err().contains("Authentication failed"));
+    fails(&old_uri, count, "Authentication failed");
     let first = cluster.until_primary();
     cluster.kill_members(&[&first]);
     let next = cluster.until_successor(&first);

@@ -3,7 +3,8 @@
 use super::rig::{self, data_node, process, writer};
 use crate::{
     common::cluster::signal,
-    mariadb::rig::{administer, connect, has_rows, routed, trust},
+    mariadb::rig::{administer, connect, has_code, has_rows, routed, trust},
+    scenario::until_leader_replaces,
 };
 use nix::sys::signal::Signal;
 use sempre_model::Condition;
@@ -62,8 +63,8 @@ fn lost_node_group_recovers_to_its_checkpoint_and_a_shutdown_loses_nothing() {
     // This is the tested bound: the checkpoint interval, and a write to a busy disk.
     std::thread::sleep(Duration::from_secs(2));
     nodes.into_iter().for_each(|node| signal(node, Signal::SIGKILL));
-    let mut written = client.stop();
     cluster.until_field("/writable", false);
+    let mut written = client.stop();
     assert!(cluster.until_healthy()["ndb"]["last_down_unix_ms"].is_u64());
     cluster.until_event("all data nodes have stopped");
     written.rows.truncate(on_disk);
@@ -81,10 +82,10 @@ fn lost_node_group_recovers_to_its_checkpoint_and_a_shutdown_loses_nothing() {
 #[ignore = "needs MySQL and NDB Cluster"]
 fn outdated_copy_starts_only_when_an_operator_accepts_the_loss() {
     let mut cluster = rig::start();
-    administer(&cluster, "a", "INSERT INTO t.w VALUES (1); DO SLEEP(2)");
+    rig::write_durably(&cluster, "INSERT INTO t.w VALUES (1)");
     cluster.kill_members(&["b"]);
     cluster.until_event("the data nodes continue without b");
-    administer(&cluster, "a", "INSERT INTO t.w VALUES (2); DO SLEEP(2)");
+    rig::write_durably(&cluster, "INSERT INTO t.w VALUES (2)");
 
     // The copy that is known to be the newest restarts alone.
     signal(data_node(&cluster, "a"), Signal::SIGKILL);
@@ -94,6 +95,7 @@ fn outdated_copy_starts_only_when_an_operator_accepts_the_loss() {
 
     cluster.kill_members(&["a"]);
     cluster.run("b");
+    cluster.until_silent("a");
     cluster.until_condition(Condition::NdbNodeGroupDown, "the newest commits may be only on a");
     cluster.until("the witness is heard", |it| {
         it.at("b", &["failover", "--to", "b", "--yes"])
@@ -129,12 +131,14 @@ fn lost_member_is_replaced_and_empty_volumes_start_no_empty_cluster() {
     cluster.fails("a", &["remove", "b", "--yes"], "odd number of data members");
     cluster.kill_members(&["b"]);
     cluster.until_event("the data nodes continue without b");
+    cluster.until_silent("b");
     cluster.ok(&["remove", "b", "--yes"]);
     fs::remove_dir_all(&cluster.member("b").dir).unwrap();
     cluster.join("b");
     cluster.until_healthy();
     let written = client.stop();
-    assert_eq!(administer(&cluster, "b", "SELECT MIN(id) FROM t.v; DO SLEEP(2)"), "1\n");
+    assert_eq!(administer(&cluster, "b", "SELECT MIN(id) FROM t.v"), "1\n");
+    rig::write_durably(&cluster, "INSERT INTO t.w VALUES (-1)");
 
     cluster.kill_members(&["a", "b"]);
     let volumes =
@@ -170,7 +174,7 @@ fn sql_nodes_do_not_differ_silently() {
     });
     // The duplicate key ends the transaction, so none is lost with the SQL node.
     let insert = "INSERT INTO t.w VALUES (1)";
-    assert!(runtime.block_on(session.run(["BEGIN", insert, insert])).is_err());
+    has_code(runtime.block_on(session.run(["BEGIN", insert, insert])), 1062);
 
     cluster.kill_agent("a");
     cluster.primary_is("b");
@@ -210,7 +214,8 @@ fn sql_nodes_do_not_differ_silently() {
     cluster.ok(&["pause"]);
     cluster.kill_agent("a");
     administer(&cluster, "a", "ALTER TABLE t.doubled ADD COLUMN last INT");
-    cluster.until("automation resumes", |it| (it.at("b", &["resume"]).0 == 0).then_some(()));
+    until_leader_replaces(&cluster, "a");
+    cluster.ok_at("b", &["resume"]);
     cluster.primary_is("b");
     rig::has_trigger(&cluster, "b");
     cluster.until_event("b had lost these objects");
@@ -220,7 +225,7 @@ fn sql_nodes_do_not_differ_silently() {
 #[ignore = "needs MySQL and NDB Cluster"]
 fn recovery_of_the_quorum_keeps_the_data_directories() {
     let mut cluster = rig::start();
-    administer(&cluster, "a", "INSERT INTO t.w VALUES (1), (2); DO SLEEP(2)");
+    rig::write_durably(&cluster, "INSERT INTO t.w VALUES (1), (2)");
     cluster.kill_members(&["a", "b", "w"]);
     cluster.fails("w", &["recover", "--yes"], "a witness has no data");
     cluster.exits("a", &["recover", "--yes"], 0, "do not delete it");
@@ -241,7 +246,7 @@ fn recovery_of_the_quorum_keeps_the_data_directories() {
 #[ignore = "needs MySQL and NDB Cluster"]
 fn cluster_restarts_by_itself_after_a_power_failure_during_a_reinitialization() {
     let mut cluster = rig::start();
-    administer(&cluster, "a", "INSERT INTO t.w VALUES (1), (2); DO SLEEP(2)");
+    rig::write_durably(&cluster, "INSERT INTO t.w VALUES (1), (2)");
     let mut reinit = cluster.member("a").command().args(["reinit", "b", "--yes"]).spawn().unwrap();
     let salvage = cluster.member("b").dir.join("salvage");
     cluster.until("the files are set aside", |_| {

@@ -52,7 +52,8 @@ fn read_lock_and_local_tables_keep_the_clients_on_the_primary() {
 
     administer(&cluster, "b", "CREATE TABLE t.own (id INT) ENGINE = InnoDB");
     cluster.switchover(&["--to", "a", "--force"]);
-    assert!(try_to_administer(&cluster, "a", "SELECT * FROM t.own").is_err());
+    let error = try_to_administer(&cluster, "a", "SELECT * FROM t.own").unwrap_err();
+    assert!(error.contains("ERROR 1146"), "{error}");
 
     administer(&cluster, "a", "CREATE TABLE t.own (id INT PRIMARY KEY)");
     cluster.until_condition(Condition::NdbTablesHidden, "t.own");

@@ -21,7 +21,7 @@ fn unsafe_layouts_and_parameters_are_refused() {
     let (code, _, error) =
         crate::common::told(init.args(INIT).env("SEMPRE_NDB_BIN", mistyped).output().unwrap());
     assert!(code != 0 && error.contains("typo"), "{error}");
-    cluster.ok_at("a", &INIT);
+    cluster.init("a", &INIT[1..]);
     cluster.run("a");
     let refuses = |cluster: &Cluster, name, count, text| {
         cluster.until("the members vote", |it| {

@@ -2,7 +2,7 @@
 
 use crate::{
     common::cluster::{Cluster, Spec, data},
-    mariadb::rig::{PAUSE, USER, Writer, administer, mysql, routed, trust},
+    mariadb::rig::{APPLICATION, PAUSE, USER, Writer, administer, mysql, routed, trust},
 };
 use nix::unistd::Pid;
 use sempre_model::Condition;
@@ -25,8 +25,7 @@ pub fn configure() -> Cluster {
 /// Starts the members of a cluster that was initialized on `a`, in their order.
 pub fn form(cluster: &mut Cluster) {
     cluster.run("a");
-    let others: Vec<_> = cluster.members[1..].iter().map(|it| it.spec.name.clone()).collect();
-    others.iter().for_each(|name| cluster.join(name));
+    cluster.names()[1..].iter().for_each(|name| cluster.join(name));
     cluster.primary_is("a");
     cluster.until_healthy();
 }
@@ -38,16 +37,9 @@ pub fn start() -> Cluster {
 
 /// The same, from members that the caller has configured.
 pub fn start_configured(mut cluster: Cluster) -> Cluster {
-    cluster.ok_at("a", &INIT);
+    cluster.init("a", &INIT[1..]);
     form(&mut cluster);
-    administer(
-        &cluster,
-        "a",
-        &format!(
-            "CREATE USER {USER}@'%' IDENTIFIED BY 'x'; GRANT ALL ON t.* TO {USER}@'%';
-         CREATE DATABASE t; CREATE TABLE t.w (id BIGINT PRIMARY KEY)"
-        ),
-    );
+    administer(&cluster, "a", APPLICATION);
     cluster.until("the account is shared", |cluster| {
         administer(cluster, "b", "SELECT User FROM mysql.user").contains(USER).then_some(())
     });
@@ -59,6 +51,19 @@ pub fn writer(cluster: &Cluster, through: &str, from: u64) -> Writer {
     let writer = Writer::paced(vec![routed(cluster, through)], trust(cluster), from, PAUSE);
     writer.goes_on(20);
     writer
+}
+
+/// Runs statements on `a`, and waits until the witness has stored ten more checkpoints, so that
+/// the data nodes have the changes on disk.
+pub fn write_durably(cluster: &Cluster, statements: &str) {
+    let seen = |cluster: &Cluster| {
+        let text = std::fs::read(cluster.member("w").dir.join("watermark.json")).ok()?;
+        let mark: sempre_model::rollback::Watermark = serde_json::from_slice(&text).ok()?;
+        Some(mark.written.0)
+    };
+    administer(cluster, "a", statements);
+    let before = cluster.until("the witness has a watermark", seen);
+    cluster.until("the watermark advances", |it| (seen(it)? > before + 10).then_some(()));
 }
 
 /// The process of a member's data node. The node's own agent reports it, which can be later than

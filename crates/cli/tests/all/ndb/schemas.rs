@@ -7,11 +7,11 @@ use crate::{
         operations::LockHolder,
         rig::{administer, mysql, try_to_administer},
     },
+    scenario::until_leader_replaces,
 };
 use sempre_model::Condition;
 use std::{
     fs,
-    os::unix::fs::PermissionsExt,
     sync::atomic::{AtomicBool, Ordering},
     thread,
 };
@@ -38,18 +38,12 @@ fn review(cluster: &Cluster, member: &str, words: &str) -> String {
     text
 }
 
-fn add_repository(cluster: &Cluster) -> tempfile::TempDir {
-    let store = tempfile::tempdir().unwrap();
-    fs::set_permissions(&store, fs::Permissions::from_mode(0o777)).unwrap();
-    cluster.ok(&["backup", "init", "main", "--dir", store.path().join("main").to_str().unwrap()]);
-    store
-}
-
 #[test]
 #[ignore = "needs MySQL and NDB Cluster"]
 fn backup_that_could_not_be_restored_is_not_published() {
     let cluster = rig::start();
-    let store = add_repository(&cluster);
+    cluster.add_repository();
+    let restores = cluster.shared_dir("restores");
     administer(&cluster, "a", "SET NAMES utf8mb4; CREATE TABLE t.`a/é` (id INT, KEY `b/c` (id))");
     cluster.fails("a", &["backup", "run"], "rename t.a/é");
     administer(&cluster, "a", "SET NAMES utf8mb4; RENAME TABLE t.`a/é` TO t.`a é`");
@@ -78,7 +72,7 @@ fn backup_that_could_not_be_restored_is_not_published() {
             continue;
         }
         let made: serde_json::Value = serde_json::from_str(out).unwrap();
-        let target = store.path().join(number.to_string());
+        let target = restores.join(number.to_string());
         let id = made["id"].as_str().unwrap();
         cluster.ok(&["restore", "--backup", id, "--target", target.to_str().unwrap()]);
         let has = |arguments: [&str; 2]| {
@@ -232,7 +226,8 @@ fn changes_that_a_failed_primary_did_not_publish_are_copied_late_or_reported() {
         "DROP USER early; GRANT ALL ON t.* TO late; RENAME TABLE t.doubled TO t.renamed",
     );
     administer(&cluster, "b", "DROP TRIGGER IF EXISTS t.doubles");
-    cluster.until("automation resumes", |it| (it.at("b", &["resume"]).0 == 0).then_some(()));
+    until_leader_replaces(&cluster, "a");
+    cluster.ok_at("b", &["resume"]);
     cluster.primary_is("b");
     cluster.until_condition(Condition::NdbObjectsNotCopied, "b may lack the last changes");
     assert!(review(&cluster, "b", "lacks their table").contains("2 * NEW.id"));

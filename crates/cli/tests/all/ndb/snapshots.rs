@@ -1,9 +1,12 @@
 //! Data nodes whose volumes return to a snapshot.
 
 use super::rig;
-use crate::{common::cluster::Cluster, mariadb::rig::administer};
+use crate::{
+    common::{cluster::Cluster, copy_dir},
+    mariadb::rig::administer,
+};
 use sempre_model::Condition;
-use std::{fs, path::PathBuf, process::Command};
+use std::{fs, path::PathBuf};
 
 const DATA_MEMBERS: [&str; 2] = ["a", "b"];
 
@@ -24,21 +27,9 @@ fn without_power(cluster: &mut Cluster, action: impl Fn(&Cluster, &str)) {
     ["a", "b", "w"].iter().for_each(|member| cluster.run(member));
 }
 
-/// Inserts a row, and waits until the witness has stored ten more checkpoints.
-fn insert(cluster: &Cluster, id: u32) {
-    let seen = |cluster: &Cluster| {
-        let text = fs::read(cluster.member("w").dir.join("watermark.json")).ok()?;
-        let mark: sempre_model::rollback::Watermark = serde_json::from_slice(&text).ok()?;
-        Some(mark.written.0)
-    };
-    administer(cluster, "a", &format!("INSERT INTO t.w VALUES ({id})"));
-    let before = cluster.until("the witness has a watermark", seen);
-    cluster.until("the watermark advances", |it| (seen(it)? > before + 10).then_some(()));
-}
-
 /// Waits until the status and a failover say that the data went backwards.
 fn until_refused(cluster: &Cluster) {
-    cluster.until_warning("SEMPRE-0115");
+    cluster.until_condition(Condition::DataWentBack, "SEMPRE-0115");
     assert_eq!(cluster.status().unwrap()["writable"], false);
     cluster.until("the failover names the checkpoint", |it| {
         let (code, _, error) = it.at("a", &["failover", "--to", "a", "--yes"]);
@@ -56,15 +47,14 @@ fn sum(cluster: &Cluster) -> String {
 #[ignore = "needs MySQL and NDB Cluster"]
 fn node_group_that_went_back_starts_only_with_a_newer_copy_or_an_operator() {
     let mut cluster = rig::start();
-    insert(&cluster, 1);
+    rig::write_durably(&cluster, "INSERT INTO t.w VALUES (1)");
     without_power(&mut cluster, |cluster, member| {
         for name in ["first", "second"] {
-            let (from, to) = (cluster.data_dir(member), aside(cluster, member, name));
-            assert!(Command::new("cp").arg("-a").args([from, to]).status().unwrap().success());
+            copy_dir(&cluster.data_dir(member), &aside(cluster, member, name));
         }
     });
     assert_eq!(sum(&cluster), "1\n");
-    insert(&cluster, 2);
+    rig::write_durably(&cluster, "INSERT INTO t.w VALUES (2)");
 
     without_power(&mut cluster, |cluster, member| exchange(cluster, member, "newest", "first"));
     until_refused(&cluster);

@@ -10,6 +10,7 @@ use crate::{
         old::{Old, place},
         rig::{EngineSetup, MARIADB, mysql},
     },
+    scenario::database::found,
 };
 use std::{
     fs,
@@ -55,8 +56,7 @@ fn tools_work(make: &EngineSetup) {
     let plain = tools.round(&mut cluster, Event::Nothing);
     assert!(plain.data.contains("(110,110,7)"), "{}", plain.data);
 
-    cluster.ok_at("a", &["init", "--engine", make.name]);
-    cluster.run("a");
+    found(&mut cluster, &["--engine", make.name]);
     cluster.primary_is("a");
     assert!(old.has_ended());
     cluster.join("b");

@@ -132,8 +132,7 @@ impl Pair {
     pub fn restore(&mut self) -> Cluster {
         let (repository, key) = (self.cluster.add_repository(), self.cluster.save_key());
         self.cluster.ok(&["backup", "run"]);
-        let names: Vec<_> = self.cluster.members.iter().map(|it| it.spec.name.clone()).collect();
-        self.cluster.kill_members(&Vec::from_iter(names.iter().map(String::as_str)));
+        self.cluster.kill_site();
         if !self.is_ndb() {
             return scenario::restored_cluster(&self.cluster, &[]);
         }

@@ -3,10 +3,11 @@
 use crate::{
     common::{
         cluster::{Cluster, Spec, data},
+        timers::patient_options,
         writer,
     },
     mariadb::rig::{self as mysql, EngineSetup},
-    mongodb::{ledger, rig as mongodb},
+    mongodb::{backups::last_entry, ledger, rig as mongodb},
 };
 use std::{collections::BTreeSet, path::Path};
 
@@ -33,16 +34,7 @@ impl Database {
 
     /// A cluster whose only member is `a`.
     pub fn alone(&self) -> Cluster {
-        if let Self::Mysql(..) = self {
-            return self.cluster(&["a"]);
-        }
-        let mut cluster = Cluster::configure(vec![data("a")]);
-        match self {
-            Self::Postgresql => cluster.form(&[]),
-            _ => drop(mongodb::init(&mut cluster)),
-        }
-        cluster.until_primary();
-        cluster
+        self.cluster(&["a"])
     }
 
     /// Like `cluster`, with members that run this binary.
@@ -51,12 +43,54 @@ impl Database {
         self.cluster_of(names.iter().map(spec).collect())
     }
 
-    fn cluster_of(&self, specs: Vec<Spec>) -> Cluster {
-        match self {
-            Self::Postgresql => Cluster::start(specs, &[]),
-            Self::Mysql(engine, topology) => mysql::cluster_with(engine, topology, specs),
-            Self::Mongodb => mongodb::start(specs),
+    /// A healthy cluster of these members, with the account and the table of a writer.
+    pub fn cluster_of(&self, mut specs: Vec<Spec>) -> Cluster {
+        if let Self::Mysql(engine, _) = self {
+            let servers = specs.iter_mut().filter(|spec| !spec.witness);
+            servers.for_each(|spec| spec.more.clone_from(&engine.config));
         }
+        let mut cluster = Cluster::configure(specs);
+        self.form(&mut cluster);
+        cluster
+    }
+
+    /// Like `cluster_of`, for members that the caller has configured.
+    pub fn form(&self, cluster: &mut Cluster) {
+        let names = cluster.names();
+        match self {
+            Self::Postgresql => cluster.form(&[]),
+            Self::Mysql(engine, topology) => {
+                let mut options = vec!["--engine", engine.name, "--topology", topology];
+                if engine.name == "mysql" {
+                    // The schema takes about 100 MB in each server, and slows every start.
+                    options.extend(["--set", "parameters.performance_schema=OFF"]);
+                }
+                found(cluster, &options);
+                cluster.primary_is(&names[0]);
+                mysql::administer(cluster, &names[0], mysql::APPLICATION);
+            }
+            Self::Mongodb => {
+                mongodb::init(cluster);
+                cluster.until_primary();
+            }
+        }
+        names[1..].iter().for_each(|name| cluster.join(name));
+        // A single member always has a warning.
+        if names.len() > 1 {
+            cluster.until_healthy();
+        }
+    }
+
+    /// Waits until the repository has all that the primary has committed.
+    pub fn until_archived(&self, cluster: &Cluster) {
+        let primary = cluster.until_primary();
+        cluster.until_flushed(match self {
+            Self::Postgresql => cluster.wal_end(&primary),
+            Self::Mysql(engine, _) => mysql::log_end(cluster, engine, &primary),
+            Self::Mongodb => {
+                mongodb::position(&last_entry(&mongodb::uri(cluster, &primary, 0), "{}"))
+            }
+        });
     }
 
     /// Starts a client at a member's read-write port. Numeric keys begin at `first`.
@@ -103,6 +137,17 @@ impl Database {
         };
         Ok(lines.lines().map(str::to_owned).collect())
     }
+}
+
+/// Runs `init` on the first member with the patient timers, and starts its agent. Returns the advice
+/// that `init` has printed.
+pub fn found(cluster: &mut Cluster, options: &[&str]) -> String {
+    let first = cluster.members[0].spec.name.clone();
+    let init = [&["init"], &patient_options(&[])[..], options].concat();
+    let (code, _, advice) = cluster.at(&first, &init);
+    assert_eq!(code, 0, "{init:?}: {advice}");
+    cluster.run(&first);
+    advice
 }
 
 impl Writer {

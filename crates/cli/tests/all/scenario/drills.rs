@@ -1,11 +1,12 @@
 //! Drills compare the restored copy with the primary.
 
-use super::{Database, start_archiving};
+use super::{Database, packs, start_archiving};
 use crate::{
-    common::cluster::Cluster,
+    common::{cluster::Cluster, conditions::warning},
     mariadb::rig::{MARIADB, administer, mysql},
     mongodb::rig::on,
 };
+use sempre_model::Condition;
 use serde_json::Value;
 use std::{
     fs,
@@ -65,7 +66,9 @@ fn unlogged_changes_fail_the_drill(database: &Database) {
     sql("SET sql_log_bin = 0; INSERT INTO t.w VALUES (1); ALTER TABLE t.flags ADD KEY extra (f)");
     let error = failed_drill(&cluster);
     assert!(error.contains("the rows of t.w") && error.contains("index extra"), "{error}");
-    assert!(cluster.status().unwrap()["oddities"].to_string().contains("the rows of t.w"));
+    assert!(
+        warning(&cluster.status().unwrap(), Condition::DrillFailed, "the rows of t.w").is_some()
+    );
     until_backups(&cluster, 2);
 
     // The log now changes a row that no backup has.
@@ -136,7 +139,7 @@ fn drill_finds_a_truncated_file_of_postgresql() {
     });
     // Without its socket, the agent cannot read the primary for the drill.
     let socket = cluster.member("a").dir.join("run/data.sock");
-    let warns = || cluster.status().unwrap()["oddities"].to_string().contains("could not show");
+    let warns = || warning(&cluster.status().unwrap(), Condition::DrillInconclusive, "").is_some();
     fs::rename(&socket, socket.with_extension("away")).unwrap();
     assert!(cluster.ok(&["drill", "restore"]).contains("inconclusive") && warns());
     fs::rename(socket.with_extension("away"), &socket).unwrap();
@@ -170,17 +173,11 @@ fn drill_of_mongodb_passes_under_writes() {
 fn damaged_backup_is_avoided(database: &Database) {
     let cluster = archiving(database);
     let first = cluster.json(&["backup", "run"]);
-    let packs = || {
-        let mut find = std::process::Command::new("find");
-        find.arg(cluster.folder.path().join("repository")).args(["-type", "f", "-path", "*pack*"]);
-        super::Rows::from_iter(
-            crate::common::told(find.output().unwrap()).1.lines().map(str::to_owned),
-        )
-    };
-    let old = packs();
+    let old = packs(&cluster);
     cluster.ok(&["backup", "run", "--full"]);
-    fs::remove_file(packs().difference(&old).next().unwrap()).unwrap();
+    fs::remove_file(packs(&cluster).difference(&old).next().unwrap()).unwrap();
     assert_ne!(cluster.at("a", &["backup", "verify"]).0, 0);
+    cluster.until_condition(Condition::RepositoryDamaged, "");
     let used = cluster.json(&["drill", "restore"])["backup"].take();
     assert!(first.to_string().contains(used.as_str().unwrap()), "{first} {used}");
 }

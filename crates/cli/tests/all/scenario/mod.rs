@@ -13,21 +13,30 @@ mod unrestorable;
 use crate::{
     common::{
         cluster::{Cluster, Spec},
-        text, until,
+        succeeds, text, until,
     },
     mariadb::rig::{MARIADB, mysql},
 };
 use database::{Database, Rows};
-use jiff::{SignedDuration, Timestamp};
+use jiff::Timestamp;
+use std::{collections::BTreeSet, path::Path, process::Command};
 
 const MEMBERS: [&str; 3] = ["a", "b", "c"];
-/// This is longer than the resolution of times in MariaDB's binary log, and than the age of the
-/// positions in the status.
-const CLOCK_STEP: SignedDuration = SignedDuration::from_millis(1_500);
 
-fn later_time() -> Timestamp {
-    let time = Timestamp::now() + CLOCK_STEP;
-    until("the clock has advanced", || (Timestamp::now() > time).then_some(time))
+/// Waits for a whole second to pass, and returns it as a recovery target. It lies between the
+/// earlier and the later commits, although MariaDB's binary log has only seconds.
+pub fn quiet_time() -> String {
+    let second = Timestamp::now().as_second() + 1;
+    until("that second has passed", || (Timestamp::now().as_second() > second).then_some(()));
+    Timestamp::from_second(second).unwrap().to_string()
+}
+
+/// Waits until Raft has a leader other than this lost member, so that commands can be committed.
+pub fn until_leader_replaces(cluster: &Cluster, lost: &str) {
+    cluster.until_status("Raft has a leader", |status| {
+        status["raft"]["quorum"] == true
+            && status["raft"]["leader"].as_str().is_some_and(|it| it != lost)
+    });
 }
 
 /// The rows of the primary, which must include the acknowledged ones.
@@ -44,20 +53,22 @@ fn start_archiving(cluster: &Cluster) {
     cluster.save_key();
 }
 
+/// The paths of the repository's packs.
+fn packs(cluster: &Cluster) -> BTreeSet<String> {
+    let mut find = Command::new("find");
+    find.arg(cluster.folder.path().join("repository")).args(["-type", "f", "-path", "*pack*"]);
+    succeeds(&mut find).lines().map(str::to_owned).collect()
+}
+
 /// Waits until all members have these rows, and the repository has the primary's log.
 fn until_replicated_and_archived(database: &Database, cluster: &Cluster, expected: &Rows) {
-    later_time();
     cluster.until_healthy();
     for member in MEMBERS {
         until(&format!("{member} has the rows of the primary"), || {
             database.rows(cluster, member).ok().filter(|rows| rows == expected)
         });
     }
-    until("the log is archived", || {
-        let repository = cluster.status()?["repositories"][0].take();
-        let flushed = repository["archive"]["flushed"].as_u64()?;
-        (flushed >= repository["primary_position"].as_u64()?).then_some(())
-    });
+    database.until_archived(cluster);
 }
 
 /// The rows of a new cluster that is restored from the repository of `cluster`.
@@ -71,11 +82,18 @@ pub fn restored_cluster(cluster: &Cluster, target: &[&str]) -> Cluster {
     let spec = Spec { name: "r".into(), ..cluster.members[0].spec.clone() };
     let mut copy = Cluster::configure(vec![spec]);
     let [repository, key] = ["repository", "key"].map(|name| cluster.folder.path().join(name));
-    let init = ["init", "--from-backup", "--dir", text(&repository), "--key-file", text(&key)];
-    copy.ok_at("r", &[&init[..], target].concat());
-    copy.run("r");
+    restore_into(&mut copy, (&repository, &key), target);
     copy.primary_is("r");
     copy
+}
+
+/// Creates a cluster from a repository on the first member, and starts that member. The policy is
+/// the one that the repository has saved.
+pub fn restore_into(cluster: &mut Cluster, (repository, key): (&Path, &Path), options: &[&str]) {
+    let first = cluster.members[0].spec.name.clone();
+    let init = ["init", "--from-backup", "--dir", text(repository), "--key-file", text(key)];
+    cluster.ok_at(&first, &[&init[..], options].concat());
+    cluster.run(&first);
 }
 
 fn run(database: &Database) {
@@ -97,10 +115,9 @@ fn run_on(database: &Database, mut cluster: Cluster) {
     cluster.kill_members(&["b"]);
     cluster.until_successor("b");
     writer.until_progress();
-    cluster.run("b");
     let at_target = checked_rows(database, &cluster, &writer.stop());
-    let target = later_time().to_string();
-    later_time();
+    cluster.run("b");
+    let target = quiet_time();
 
     let writer = database.writer(&cluster, "c", 1_000_000);
     writer.until_progress();

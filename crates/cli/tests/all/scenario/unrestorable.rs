@@ -1,11 +1,12 @@
 //! A restore that cannot succeed leaves the only database as it is, and makes its cause known.
 
-use super::{Database, later_time, start_archiving};
+use super::{Database, packs, quiet_time, start_archiving};
 use crate::{
-    common::{cluster::Cluster, told},
+    common::{cluster::Cluster, conditions::warning},
     mariadb::rig::{MARIADB, administer, mysql},
 };
-use std::{fs, os::unix::fs::symlink, process::Command};
+use sempre_model::Condition;
+use std::{fs, os::unix::fs::symlink};
 
 fn backed_up(database: &Database) -> Cluster {
     let cluster = database.alone();
@@ -15,9 +16,7 @@ fn backed_up(database: &Database) -> Cluster {
 }
 
 fn damage_all_packs(cluster: &Cluster) {
-    let mut find = Command::new("find");
-    find.arg(cluster.folder.path().join("repository")).args(["-type", "f", "-path", "*pack*"]);
-    for pack in told(find.output().unwrap()).1.lines() {
+    for pack in &packs(cluster) {
         let mut content = fs::read(pack).unwrap();
         content.iter_mut().step_by(16).for_each(|byte| *byte ^= 1);
         fs::write(pack, content).unwrap();
@@ -70,7 +69,7 @@ fn in_place_restore_does_not_replace_values_that_the_log_lacks() {
         start_archiving(&cluster);
         cluster.ok(&["backup", "run"]);
         sql("INSERT INTO t.w VALUES (1); ALTER TABLE t.w ADD u CHAR(36) DEFAULT UUID()");
-        let (rows, time) = (sql("SELECT * FROM t.w"), later_time().to_string());
+        let (rows, time) = (sql("SELECT * FROM t.w"), quiet_time());
         cluster.fails(
             "a",
             &["restore", "--in-place", "--yes", "--to-time", &time],
@@ -84,7 +83,7 @@ fn keeps_its_data_if_the_replay_fails(database: &Database) {
     let cluster = backed_up(database);
     let unlogged = "SET sql_log_bin = 0; INSERT INTO t.w VALUES (1); SET sql_log_bin = 1";
     administer(&cluster, "a", &format!("{unlogged}; UPDATE t.w SET id = 2"));
-    let time = later_time().to_string();
+    let time = quiet_time();
     in_place_fails(database, &cluster, &["--to-time", &time], "a change of t.w");
     assert!(cluster.ok(&["backup", "list"]).contains("could not replay"));
     database.insert(&cluster, 3);
@@ -108,8 +107,9 @@ fn restore_of_a_database_reports_damage(database: &Database, name: &str) {
     damage_all_packs(&cluster);
     let (exit, _, error) =
         cluster.at("a", &["restore", "--yes", "--database", name, "--into", "again"]);
-    let warnings = cluster.status().unwrap()["oddities"].to_string();
-    assert!(exit != 0 && warnings.contains("a restore found"), "{error}\n{warnings}");
+    let status = cluster.status().unwrap();
+    let damage = warning(&status, Condition::RepositoryDamaged, "");
+    assert!(exit != 0 && damage.is_some(), "{error}\n{status:#}");
 }
 
 #[test]

@@ -2,8 +2,10 @@
 
 use super::*;
 use crate::{
-    common::{cluster::signal, processes_below},
-    mariadb::rig::{administer, mysql},
+    common::{cluster::signal, processes_below, told},
+    mariadb::rig::{administer, mysql, purge_logs},
+    mongodb::backups::children,
+    scenario::database::found,
 };
 use nix::{sys::signal::Signal, unistd::Pid};
 
@@ -98,11 +100,10 @@ fn restore_handles_unusual_settings_tables_and_transactions() {
     fs::write(&file, format!("[mysqld]\n{}\n", options.join("\n"))).unwrap();
     cluster.member_mut("a").spec.more = format!("[mariadb]\nconfig_file = \"{}\"", file.display());
     cluster.rewrite_config("a");
-    cluster.ok_at("a", &["init", "--engine", "mariadb"]);
-    cluster.run("a");
+    found(&mut cluster, &["--engine", "mariadb"]);
     cluster.primary_is("a");
     let rig = Rig::of(&OF_MARIADB, cluster);
-    let outside = rig.shared("outside");
+    let outside = rig.cluster.shared_dir("outside");
     let create = |table: &str, engine: &str| {
         format!(
             "CREATE TABLE t.{table} (id INT PRIMARY KEY, b TEXT) ENGINE = {engine} DATA DIRECTORY = '{}'; \
@@ -142,7 +143,7 @@ fn restore_handles_unusual_settings_tables_and_transactions() {
     // The restore does not need the original directory, and does not create it.
     let moved = rig.path("moved");
     fs::rename(&outside, &moved).unwrap();
-    rig.shared("outside");
+    rig.cluster.shared_dir("outside");
     let (restored, server) = rig.restore(&["--to-time", &time]);
     assert_eq!(server.sql(content), expected);
     fs::remove_dir(&outside).expect("nothing was written outside the target");
@@ -176,11 +177,8 @@ fn purged_log_is_a_gap(make: &EngineSetup) {
     signal(archiver, Signal::SIGSTOP);
     let dumps = "SELECT ID FROM information_schema.PROCESSLIST WHERE COMMAND LIKE 'Binlog Dump%'";
     rig.sql(dumps).lines().for_each(|id| drop(rig.sql(&format!("KILL {id}"))));
-    rig.sql("INSERT INTO t.w VALUES (2); FLUSH LOCAL BINARY LOGS");
-    until("the log is purged", || {
-        let logs = rig.sql("PURGE BINARY LOGS BEFORE '2037-01-01'; SHOW BINARY LOGS");
-        (logs.lines().count() == 1).then_some(())
-    });
+    rig.sql("INSERT INTO t.w VALUES (2)");
+    purge_logs(&rig.cluster, "a");
     signal(archiver, Signal::SIGKILL);
     until("a backup follows the gap", || {
         let listed = rig.json(&["backup", "list"]);
@@ -200,22 +198,14 @@ fn standby_catches_up_from_the_repository(make: &EngineSetup) {
     rig.cluster.kill_members(&["c"]);
     let writer = Writer::start(&rig.cluster, 0);
     writer.goes_on(100);
-    rig.cluster.ok(&["switchover", "--to", "b", "--yes"]);
+    rig.cluster.until_silent("c");
+    rig.cluster.switchover(&["--to", "b"]);
     writer.goes_on(100);
     writer.stop();
     rig.commit("INSERT INTO t.w VALUES (-2)");
-    administer(&rig.cluster, "b", "FLUSH LOCAL BINARY LOGS");
-    until("the log is purged", || {
-        let purge = "PURGE BINARY LOGS BEFORE '2037-01-01'; SHOW BINARY LOGS";
-        (administer(&rig.cluster, "b", purge).lines().count() == 1).then_some(())
-    });
+    purge_logs(&rig.cluster, "b");
     rig.cluster.run("c");
-    until("c has taken the log from the repository", || {
-        rig.cluster
-            .ok(&["--json", "events"])
-            .contains("it took them from the repository")
-            .then_some(())
-    });
+    rig.cluster.until_event("it took them from the repository");
     rig.cluster.until_healthy();
     rig.commit("INSERT INTO t.w VALUES (-3)");
     let content = "CHECKSUM TABLE t.w";
@@ -272,14 +262,10 @@ fn killed_backup_leaves_nothing(make: &EngineSetup) {
 
 /// The worker processes of an agent.
 fn workers(agent: Pid) -> Vec<Pid> {
-    let tasks = fs::read_dir(format!("/proc/{agent}/task")).unwrap().flatten();
-    let children: String =
-        tasks.filter_map(|task| fs::read_to_string(task.path().join("children")).ok()).collect();
-    let is_worker = |id: &&str| {
+    let is_worker = |id: &Pid| {
         fs::read(format!("/proc/{id}/cmdline")).is_ok_and(|line| line.ends_with(b"\0worker\0"))
     };
-    let ids = children.split_whitespace().filter(is_worker);
-    ids.map(|id| Pid::from_raw(id.parse().unwrap())).collect()
+    children(agent).into_iter().filter(is_worker).collect()
 }
 
 #[test]

@@ -2,7 +2,7 @@
 
 use super::{count_events, wait_for_event, wait_for_value};
 use crate::{
-    common::{cluster::Cluster, until},
+    common::{cluster::Cluster, conditions::warning, until},
     mariadb::rig::{administer, connect, trust},
 };
 use sempre_model::Condition;
@@ -61,8 +61,7 @@ pub fn exhausted_connections_cause_no_failover(cluster: &mut Cluster, primary: &
     cluster.run(primary);
     until("the new agent has logged in", || {
         let status = cluster.status_at(primary)?;
-        let warning = format!("connections are nearly exhausted on {primary}");
-        status["oddities"].to_string().contains(&warning).then_some(())
+        warning(&status, Condition::ConnectionsNearlyExhausted, &format!("on {primary}")).map(drop)
     });
     cluster.switchover(&["--to", other]);
     assert_eq!(cluster.primary_is(other)["generation"], generation + 1);

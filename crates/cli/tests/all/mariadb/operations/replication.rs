@@ -2,11 +2,8 @@
 
 use super::{LockHolder, spelled, wait_for_event, wait_for_value};
 use crate::{
-    common::{
-        cluster::{Cluster, signal},
-        until,
-    },
-    mariadb::rig::{EngineSetup, Writer, administer, has_rows},
+    common::cluster::{Cluster, signal},
+    mariadb::rig::{EngineSetup, Writer, administer, has_rows, purge_logs},
 };
 use nix::sys::signal::Signal;
 use sempre_model::Condition;
@@ -44,14 +41,8 @@ pub fn damaged_standbys_are_cloned_again(cluster: &Cluster, make: &EngineSetup) 
     let agent = cluster.agent("c");
     signal(agent, Signal::SIGSTOP);
     administer(cluster, "c", &spelled(make, "STOP SLAVE"));
-    administer(cluster, "b", "INSERT INTO t.w VALUES (-1); FLUSH LOCAL BINARY LOGS");
-    let logs = administer(cluster, "b", "SHOW BINARY LOGS");
-    let newest = logs.lines().last().unwrap().split('\t').next().unwrap().to_owned();
-    until("the older logs are purged", || {
-        let logs =
-            administer(cluster, "b", &format!("PURGE BINARY LOGS TO '{newest}'; SHOW BINARY LOGS"));
-        logs.starts_with(&newest).then_some(())
-    });
+    administer(cluster, "b", "INSERT INTO t.w VALUES (-1)");
+    purge_logs(cluster, "b");
     signal(agent, Signal::SIGCONT);
     wait_for_event(cluster, "c", "no longer has");
     wait_for_value(cluster, "c", "SELECT MIN(id) FROM t.w", "-1");

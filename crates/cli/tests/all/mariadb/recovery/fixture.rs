@@ -5,9 +5,9 @@ use crate::{
         cluster::{Cluster, Spec, data},
         text,
     },
-    mariadb::rig::{EngineSetup, administer, cluster_of, try_to_administer},
+    mariadb::rig::{EngineSetup, administer, cluster_of, log_end, try_to_administer},
+    scenario::restore_into,
 };
-use sempre_member::clock::now_unix_ms;
 use serde_json::Value;
 use std::{collections::BTreeSet, fs, os::unix::fs::PermissionsExt, path::PathBuf};
 use tempfile::TempDir;
@@ -15,8 +15,6 @@ use tempfile::TempDir;
 pub type Rows = BTreeSet<i64>;
 
 const ROWS: &str = "SELECT id FROM t.w";
-/// The status reflects the primary's position within this time.
-const STATUS_DELAY_MS: u64 = 1_500;
 
 /// A cluster with one base backup.
 pub struct Setup {
@@ -39,11 +37,11 @@ pub fn time_text(unix_ms: u64) -> String {
 }
 
 impl Setup {
-    pub fn new(make: EngineSetup, topology: &str) -> Self {
+    pub fn new(make: EngineSetup, topology: &'static str) -> Self {
         Self::with(make, topology, &["a", "b", "c"])
     }
 
-    pub fn with(make: EngineSetup, topology: &str, names: &[&str]) -> Self {
+    pub fn with(make: EngineSetup, topology: &'static str, names: &[&str]) -> Self {
         let cluster = cluster_of(&make, topology, names);
         let outside = tempfile::Builder::new().prefix("sr").tempdir_in("/tmp").unwrap();
         let (is_group, expected) = (topology == "group", Rows::new());
@@ -64,12 +62,6 @@ impl Setup {
 
     pub fn key(&self) -> PathBuf {
         self.outside.path().join("key")
-    }
-
-    /// The config files of a cluster that does not exist yet.
-    pub fn configure(&self, names: &[&str]) -> Cluster {
-        let spec = |name: &&str| Spec { more: self.make.config.clone(), ..data(name) };
-        Cluster::configure(names.iter().map(spec).collect())
     }
 
     /// The serving primary.
@@ -116,13 +108,19 @@ impl Setup {
 
     /// Like `archived`. With `has_gap`, it also waits for the backup that a gap starts.
     pub fn archived_after_gap(&self, has_gap: bool) {
-        let since = now_unix_ms();
+        let end = log_end(&self.cluster, &self.make, &self.primary());
         self.cluster.until("the binary log is archived", |cluster| {
-            let status = cluster.status().filter(|_| now_unix_ms() > since + STATUS_DELAY_MS)?;
-            let archive = status["repositories"][0]["archive"].as_object()?;
-            let is_whole = archive.get("gap").is_none_or(Value::is_null);
-            assert!(is_whole || has_gap, "{archive:?}");
-            (is_whole && archive["flushed"] == archive["server"]).then_some(())
+            let archive = cluster.status()?["repositories"][0]["archive"].take();
+            let (flushed, is_whole) = (archive["flushed"].as_u64()?, archive["gap"].is_null());
+            assert!(is_whole || has_gap, "{archive}");
+            (is_whole && flushed >= end && archive["server"] == flushed).then_some(())
+        });
+    }
+
+    /// Waits until the archive has left a timeline, whose positions the next one uses again.
+    pub fn until_archive_leaves(&self, timeline: &Value) {
+        self.cluster.until_status("the archive has a later timeline", |status| {
+            status["repositories"][0]["archive"]["timeline"].as_u64() > timeline.as_u64()
         });
     }
 
@@ -133,15 +131,6 @@ impl Setup {
             let works = |m: &Value| m["state"] == "streaming" || m["name"] == status["primary"];
             status["members"].as_array()?.iter().all(works).then_some(())
         });
-    }
-
-    /// Waits for an event with this text.
-    pub fn until_event(&self, words: &str) -> String {
-        self.cluster.until(words, |cluster| {
-            let events = cluster.events();
-            let mut texts = events.iter().filter_map(|event| event["text"].as_str());
-            texts.find(|text| text.contains(words)).map(str::to_owned)
-        })
     }
 
     /// Asserts that a seeded member caught up without a copy of another member.
@@ -155,23 +144,21 @@ impl Setup {
 
     /// Restores in place, and returns the result.
     pub fn restore_in_place(&self, target: &[&str]) -> Value {
-        let words = [&["--json", "restore", "--in-place", "--yes"], target].concat();
-        serde_json::from_str(&self.cluster.ok(&words)).unwrap()
+        self.cluster.json(&[&["restore", "--in-place", "--yes"], target].concat())
     }
 
     /// The rows that a restore to a target gives, read from a cluster that is built from it.
     pub fn restored_rows(&self, target: &[&str]) -> Rows {
-        let mut copy = self.configure(&["r"]);
-        self.init_from_backup(&copy, "r", target);
-        copy.run("r");
+        let copy = self.restored(&["r"], target);
         copy.primary_is("r");
         parse_rows(&administer(&copy, "r", ROWS))
     }
 
-    /// Runs `init --from-backup` with further options.
-    pub fn init_from_backup(&self, cluster: &Cluster, member: &str, options: &[&str]) {
-        let (repository, key) = (self.repository(), self.key());
-        let words = ["init", "--from-backup", "--dir", text(&repository), "--key-file", text(&key)];
-        cluster.ok_at(member, &[&words, options].concat());
+    /// A new cluster from the repository. Only its first member runs.
+    pub fn restored(&self, names: &[&str], options: &[&str]) -> Cluster {
+        let spec = |name: &&str| Spec { more: self.make.config.clone(), ..data(name) };
+        let mut cluster = Cluster::configure(names.iter().map(spec).collect());
+        restore_into(&mut cluster, (&self.repository(), &self.key()), options);
+        cluster
     }
 }

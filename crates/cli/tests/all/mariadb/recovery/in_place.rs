@@ -1,7 +1,10 @@
 //! In-place restores.
 
 use super::fixture::{Rows, Setup};
-use crate::mariadb::rig::{Writer, has_rows};
+use crate::{
+    common::told,
+    mariadb::rig::{Writer, has_rows},
+};
 use std::{fs, path::Path};
 
 const ALL: [&str; 3] = ["a", "b", "c"];
@@ -17,6 +20,7 @@ pub fn while_a_member_is_down(mut setup: Setup) {
     setup.all_have(&ALL, &discarded);
     setup.archived();
     setup.cluster.kill_members(&["c"]);
+    setup.cluster.until_silent("c");
 
     setup.cluster.fails(
         "a",
@@ -71,7 +75,8 @@ pub fn fails_and_is_cancelled(mut setup: Setup) {
     });
     setup.cluster.kill_members(&["c"]);
     setup.cluster.ok(&["restore", "--in-place", "--cancel", "--yes"]);
-    assert!(!waiting.wait_with_output().unwrap().status.success());
+    let (code, _, error) = told(waiting.wait_with_output().unwrap());
+    assert!(code != 0 && error.contains("cancelled the restore"), "{error}");
     setup.cluster.run("c");
     setup.until_streaming();
     writer.goes_on(20);
@@ -80,7 +85,7 @@ pub fn fails_and_is_cancelled(mut setup: Setup) {
     ALL.iter().for_each(|member| has_rows(&setup.cluster, member, &written));
 
     setup.cluster.ok(&["reinit", "c", "--from-backup", "--yes"]);
-    setup.until_event("MB fetched");
+    setup.cluster.until_event("MB fetched");
     setup.until_streaming();
     setup.all_have(&ALL, &setup.rows());
 }
@@ -96,13 +101,12 @@ pub fn single_member(setup: Setup) {
     let result = setup.restore_in_place(&["--to-gtid", &gtid]);
     setup.insert(3);
     assert_eq!(setup.rows(), [1, 3].into());
+    setup.until_archive_leaves(&result["previous_timeline"]);
     setup.archived();
-    setup.restore_in_place(&[
-        "--to-latest",
-        "--timeline",
-        &result["previous_timeline"].to_string(),
-    ]);
+    let previous = result["previous_timeline"].to_string();
+    let result = setup.restore_in_place(&["--to-latest", "--timeline", &previous]);
     setup.insert(4);
+    setup.until_archive_leaves(&result["previous_timeline"]);
     // The newest timeline does not lead to these data.
     setup.archived_after_gap(true);
     assert_eq!((setup.rows(), setup.restored_rows(&[])), ([1, 2, 4].into(), [1, 2, 4].into()));

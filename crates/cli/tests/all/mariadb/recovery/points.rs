@@ -3,10 +3,8 @@
 use super::fixture::{Rows, Setup, time_text};
 use crate::{
     common::until,
-    mariadb::{
-        group::{kill_database, signal_database},
-        rig::{Writer, administer, try_to_administer},
-    },
+    mariadb::rig::{Writer, administer, signal_database, try_to_administer},
+    scenario::until_leader_replaces,
 };
 use nix::sys::signal::Signal;
 use sempre_member::clock::now_unix_ms;
@@ -63,7 +61,7 @@ pub fn around_a_failover(mut setup: Setup) -> Setup {
             let status = cluster.status()?;
             (status["repositories"][0]["progress"]["done_bytes"].as_u64()? > 0).then_some(())
         });
-        kill_database(cluster, &setup.primary());
+        signal_database(cluster, &setup.primary(), Signal::SIGKILL);
         writer.goes_on(50);
         backup.join().unwrap()
     });
@@ -76,7 +74,7 @@ pub fn around_a_failover(mut setup: Setup) -> Setup {
     // The clone has no binary logs from before, and then becomes the primary.
     let cloned = if primary == "c" { "b" } else { "c" };
     setup.cluster.ok(&["reinit", cloned, "--yes"]);
-    setup.until_event(&format!("{cloned} was reinitialized"));
+    setup.cluster.until_event(&format!("{cloned} was reinitialized"));
     setup.until_streaming();
     setup.cluster.switchover(&["--to", cloned]);
     setup.cluster.primary_is(cloned);
@@ -123,25 +121,26 @@ pub fn without_discarded_transaction(mut setup: Setup) {
         let insert = || try_to_administer(&setup.cluster, "a", "INSERT INTO t.w VALUES (666)");
         let client = scope.spawn(insert);
         until("the transaction is archived", || (flushed(&setup)? > before).then_some(()));
-        kill_database(&setup.cluster, "a");
-        assert!(client.join().unwrap().is_err(), "the transaction was acknowledged");
+        signal_database(&setup.cluster, "a", Signal::SIGKILL);
+        let error = client.join().unwrap().expect_err("the transaction was acknowledged");
+        assert!(error.contains("ERROR 2013"), "{error}");
     });
     setup.cluster.kill_members(&["a"]);
     for standby in ["b", "c"] {
-        kill_database(&setup.cluster, standby);
+        signal_database(&setup.cluster, standby, Signal::SIGKILL);
     }
-    setup.cluster.until("the cluster resumes", |c| (c.at("b", &["resume"]).0 == 0).then_some(()));
+    until_leader_replaces(&setup.cluster, "a");
+    setup.cluster.ok_at("b", &["resume"]);
     let primary = setup.cluster.until_successor("a");
     administer(&setup.cluster, &primary, "INSERT INTO t.w VALUES (2)");
+    setup.until_archive_leaves(&timeline);
     setup.archived();
     setup.cluster.kill_members(&["b", "c"]);
     let discarded = ["--timeline", &timeline.to_string(), "--set", "strict=false"];
     assert_eq!(setup.restored_rows(&discarded), [1, 666].into());
 
     // The saved policy is strict, so a single member cannot serve.
-    let mut copy = setup.configure(&["r"]);
-    setup.init_from_backup(&copy, "r", &[]);
-    copy.run("r");
+    let copy = setup.restored(&["r"], &[]);
     copy.until_status_says("config set strict=false");
     copy.ok(&["config", "set", "strict=false"]);
     copy.primary_is("r");

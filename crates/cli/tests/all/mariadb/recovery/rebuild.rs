@@ -10,15 +10,11 @@ use crate::{
 /// the backup.
 pub fn from_repository(mut setup: Setup) {
     // Some members have the names of former ones, whose accounts are in the backup.
-    setup.cluster = setup.configure(&["a", "b"]);
-    setup.init_from_backup(&setup.cluster, "a", &["--take-over"]);
-    setup.cluster.run("a");
+    setup.cluster = setup.restored(&["a", "b"], &["--take-over"]);
     let status = setup.cluster.primary_is("a");
     assert_eq!(status["members"][0]["database"]["group"].is_object(), setup.is_group);
     assert_eq!(setup.rows(), setup.expected);
-    let shown = setup.cluster.ok(&["--json", "config", "show"]);
-    let shown: serde_json::Value = serde_json::from_str(&shown).unwrap();
-    assert_eq!(shown["policy"]["backup_keep_last"], 7);
+    assert_eq!(setup.cluster.json(&["config", "show"])["policy"]["backup_keep_last"], 7);
     setup.insert(-4);
     setup.archived();
     assert_eq!(setup.restored_rows(&[]), setup.rows());
@@ -30,7 +26,7 @@ pub fn from_repository(mut setup: Setup) {
     setup.cluster.ok_at("b", &["join", token.trim(), "--from-backup"]);
     setup.cluster.run("b");
     setup.until_streaming();
-    let event = setup.until_event("MB fetched");
+    let event = setup.cluster.until_event("MB fetched");
     assert!(event.starts_with("b "), "{event}");
     let written = writer.stop().rows;
     // A commit for which the writer stopped waiting ends before this one.
@@ -53,15 +49,13 @@ pub fn as_a_copy(setup: Setup) {
     setup.all_have(&["a"], &[5].into());
     setup.cluster.ok(&["backup", "run"]);
 
-    let mut copy = setup.configure(&["a"]);
-    setup.init_from_backup(&copy, "a", &[]);
-    copy.run("a");
+    let copy = setup.restored(&["a"], &[]);
     copy.primary_is("a");
     let state = "DELETE FROM t.w; DO SLEEP(3); SELECT COUNT(*), @@event_scheduler, @@max_connections FROM t.w";
     assert_eq!(administer(&copy, "a", state), "0\tOFF\t77\n");
 
     // The original now uses the generation with which the copy began.
-    setup.restore_in_place(&["--to-latest"]);
+    setup.until_archive_leaves(&setup.restore_in_place(&["--to-latest"])["previous_timeline"]);
     setup.archived();
     let (repository, key) = (setup.repository(), setup.key());
     let at = ["--dir", text(&repository), "--key-file", text(&key)];

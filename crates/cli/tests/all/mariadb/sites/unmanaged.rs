@@ -2,10 +2,10 @@
 
 use super::members;
 use crate::{
-    common::{base_port, cluster::Cluster, told, until},
+    common::{base_port, cluster::Cluster, timers::patient_options, told, until},
     mariadb::{
         old::Old,
-        rig::{EngineSetup, MARIADB, USER, Writer, administer, has_rows},
+        rig::{APPLICATION, EngineSetup, MARIADB, Writer, administer, has_rows},
     },
 };
 use std::{fs, process::Stdio, sync::Arc};
@@ -37,8 +37,7 @@ fn start(site: &Cluster, make: &EngineSetup, name: &str, options: &str) -> (Old,
     old.start(&file);
     old.run(&format!(
         "CREATE USER admin@'%' IDENTIFIED BY 'secret'; GRANT ALL ON *.* TO admin@'%' WITH GRANT OPTION; \
-         CREATE USER {USER}@'%' IDENTIFIED BY 'x'; GRANT ALL ON t.* TO {USER}@'%'; \
-         CREATE DATABASE t; CREATE TABLE t.w (id BIGINT PRIMARY KEY)"
+         {APPLICATION}"
     ))
     .unwrap();
     (old, port)
@@ -61,7 +60,8 @@ fn migrate(make: &EngineSetup, options: &str) {
         let file = site.folder.path().join("input");
         fs::write(&file, input).unwrap();
         let mut command = site.member("m1").command();
-        command.args(["init", "--standby-of", uri]).env("MYSQL_PWD", "secret");
+        command.args(["init", "--standby-of", uri]).args(patient_options(&[]));
+        command.env("MYSQL_PWD", "secret");
         told(command.stdin(Stdio::from(fs::File::open(file).unwrap())).output().unwrap())
     };
     let refused = |uri: &str, input: &[u8], text: &str| {

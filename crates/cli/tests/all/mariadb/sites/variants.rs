@@ -5,9 +5,10 @@ use super::{
     switch_over_and_back, two_sites, until_equal,
 };
 use crate::{
-    common::{cluster::Cluster, until},
+    common::cluster::Cluster,
     mariadb::rig::{
-        EngineSetup, MARIADB, Writer, administer, cluster, cluster_of, has_rows, mysql,
+        EngineSetup, MARIADB, Writer, administer, cluster, cluster_of, has_rows, log_end, mysql,
+        purge_logs,
     },
 };
 use std::{collections::BTreeSet, fs, os::unix::fs::PermissionsExt};
@@ -158,27 +159,17 @@ fn purged_mysql_logs_cause_a_clone_but_never_discard_diverged_commits() {
     purged_logs(&mysql());
 }
 
-/// Runs statements on a1, and then empties its binary logs.
-fn purge_after(east: &Cluster, statements: &str) {
-    administer(east, "a1", &format!("{statements} FLUSH BINARY LOGS"));
-    // MariaDB keeps a log until its transactions are on disk.
-    until("one log is left", || {
-        let logs = administer(east, "a1", "SHOW BINARY LOGS");
-        let newest = logs.lines().last()?.split('\t').next()?;
-        administer(east, "a1", &format!("PURGE BINARY LOGS TO '{newest}'"));
-        (logs.lines().count() == 1).then_some(())
-    });
-}
-
 fn purged_logs(make: &EngineSetup) {
     let (mut east, mut west) = two_sites(make, &["a1"], &["b1"]);
     west.kill_site();
-    purge_after(&east, "INSERT INTO t.w VALUES (1);");
+    administer(&east, "a1", "INSERT INTO t.w VALUES (1)");
+    purge_logs(&east, "a1");
     west.run_site();
     until_equal(&east, &west);
 
     west.kill_site();
-    purge_after(&east, "INSERT INTO t.w VALUES (-1);");
+    administer(&east, "a1", "INSERT INTO t.w VALUES (-1)");
+    purge_logs(&east, "a1");
     east.kill_site();
     west.run_site();
     fail_over(&west);
@@ -207,9 +198,7 @@ fn mariadb_standby_with_errant_transactions_does_not_hold_up_a_site_failover() {
 #[test]
 fn group_cannot_have_a_standby_site() {
     let group = cluster_of(&MARIADB, "group", &["a"]);
-    group.until("the feature level is raised", |c| {
-        (c.status()?["feature_level"] != 1).then_some(())
-    });
+    group.until_status("the feature level is raised", |status| status["feature_level"] != 1);
     group.refused(&["site", "token"], "one primary with standbys");
 }
 
@@ -246,7 +235,7 @@ fn mariadb_standby_site_catches_up_from_a_shared_repository() {
     west.kill_site();
     administer(&east, "a1", "INSERT INTO t.w VALUES (1)");
     east.ok(&["backup", "run"]);
-    purge_after(&east, "");
+    purge_logs(&east, "a1");
     administer(&east, "a1", "INSERT INTO t.w VALUES (2)");
     west.run_site();
     until_equal(&east, &west);
@@ -291,20 +280,11 @@ fn keeps_archived_commits(make: &EngineSetup) {
     west.kill_site();
     administer(&east, "a1", "INSERT INTO t.w VALUES (2)");
     switch_over_within(&east);
-    let archived = |east: &Cluster| {
-        let repository = east.status()?["repositories"][0].take();
-        repository["archive"]["flushed"].as_u64().filter(|at| repository["primary_position"] == *at)
-    };
-    let before = east.until("the log is archived", archived);
     administer(&east, "a2", "INSERT INTO t.w VALUES (3)");
-    east.until("the row is archived", |east| archived(east).filter(|at| *at > before));
+    east.until_flushed(log_end(&east, make, "a2"));
     east.kill_site();
     west.run_site();
-    west.until("the databases run", |west| {
-        let members = west.status()?["members"].take();
-        members.as_array()?.iter().all(|m| m["role"] == "standby").then_some(())
-    });
-    west.site(&["failover", "--yes"]);
+    fail_over(&west);
     let rows =
         administer(&west, &primary(&west), "INSERT INTO t.w VALUES (4); SELECT SUM(id) FROM t.w");
     assert_eq!(rows.trim(), "10");

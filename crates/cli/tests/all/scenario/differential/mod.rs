@@ -6,7 +6,7 @@
 mod client;
 pub mod workload;
 
-use super::{Database, later_time, restored_cluster, start_archiving};
+use super::{Database, quiet_time, restored_cluster, start_archiving};
 use crate::mariadb::rig::{MARIADB, mysql};
 use client::{Client, DATABASE};
 use rand::{prelude::*, rngs::StdRng};
@@ -43,10 +43,9 @@ fn run_seed(database: &Database, seed: u64) {
     for end in ends {
         live.run(&steps[done..end]);
         done = end;
-        let time = later_time().to_string();
+        let time = quiet_time();
         let table = live.tables().choose(&mut random).unwrap().clone();
         points.push((time, live.dump(DATABASE), live.rows(&table), table));
-        later_time();
     }
     live.run(&steps[done..]);
 
@@ -89,7 +88,13 @@ macro_rules! seeds {
 }
 
 seeds!(Database::Postgresql, postgresql_1 = 1, postgresql_2 = 2, postgresql_3 = 3);
-seeds!(Database::Mysql(MARIADB, "standbys"), mariadb_1 = 1, mariadb_2 = 2, mariadb_3 = 3);
+seeds!(
+    Database::Mysql(MARIADB, "standbys"),
+    mariadb_0 = 0,
+    mariadb_1 = 1,
+    mariadb_2 = 2,
+    mariadb_3 = 3
+);
 
 #[test]
 #[ignore = "needs MySQL"]
@@ -125,13 +130,4 @@ fn mongodb_1() {
 #[ignore = "needs MongoDB"]
 fn mongodb_2() {
     run(&Database::Mongodb, 2..3);
-}
-
-mod smoke {
-    use super::*;
-
-    #[test]
-    fn restores_equal_the_dumps_of_mariadb() {
-        run(&Database::Mysql(MARIADB, "standbys"), 0..1);
-    }
 }
