@@ -11,7 +11,7 @@ use crate::{
     },
 };
 
-const WRITERS: u64 = 12;
+const WRITERS: i64 = 12;
 
 fn until_synchronous(cluster: &Cluster, count: usize) {
     cluster.until(&format!("commits wait for {count} standbys"), |cluster| {
@@ -42,7 +42,6 @@ fn mariadb_standby_enters_the_sync_set_under_concurrent_writes() {
     cluster.kill_members(&["a"]);
     cluster.primary_is("b");
     for written in &written {
-        written.tell("a standby returns");
         has_rows(&cluster, "b", written);
     }
 }

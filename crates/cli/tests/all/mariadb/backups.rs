@@ -167,7 +167,7 @@ fn restores_to_each_target(rig: &Rig) {
     let listed = rig.json(&["backup", "list"]);
     assert_ne!(listed["repositories"][0]["backups"][0]["member"], "a", "a standby is backed up");
     writer.goes_on(10);
-    assert_eq!(writer.stop().errors, Vec::<String>::new());
+    writer.stop_without_errors();
 
     rig.sql(&format!(
         "CREATE TABLE {ODD} (id INT PRIMARY KEY, b LONGBLOB); FLUSH LOCAL BINARY LOGS; \

@@ -32,7 +32,6 @@ pub fn survives_failures(make: &EngineSetup) {
     serves(&cluster, "a", &["sempre_sync_b"]);
     writer.goes_on(50);
     let written = writer.stop();
-    written.tell("the middle lost, and back");
     has_rows(&cluster, "c", &written);
     let log = cluster.member("c").log();
     assert!(!log.contains("this member must be cloned again"), "c had nothing of its own");
@@ -42,7 +41,6 @@ pub fn survives_failures(make: &EngineSetup) {
     cluster.kill_members(&["a"]);
     writer.goes_on(50);
     let written = writer.stop();
-    written.tell("primary lost");
     cluster.run("a");
     cluster.until_healthy();
     for member in ["a", "b", "c"] {

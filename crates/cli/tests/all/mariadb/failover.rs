@@ -89,7 +89,6 @@ pub fn lost_and_back(make: &EngineSetup) {
     cluster.kill_members(&["a"]);
     writer.goes_on(50);
     let written = writer.stop();
-    written.tell("member lost");
     let change = cluster.last_change();
     let second = change["primary"].as_str().unwrap().to_owned();
     assert_ne!(second, "a");
@@ -114,7 +113,6 @@ pub fn lost_and_back(make: &EngineSetup) {
     cluster.primary_is("a");
     writer.goes_on(50);
     let written = writer.stop();
-    written.tell("switchover");
     cluster.until_healthy();
     for member in ["a", "b", "c"] {
         has_rows(&cluster, member, &written);
@@ -129,7 +127,6 @@ pub fn killed(make: &EngineSetup) {
     signal_database(&cluster, "a", Signal::SIGKILL);
     writer.goes_on(50);
     let written = writer.stop();
-    written.tell("database killed");
     let status = cluster.until_healthy();
 
     // Operator commands on the healthy cluster.

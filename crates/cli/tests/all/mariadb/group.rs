@@ -57,8 +57,7 @@ fn login_waits_while_the_primary_is_outside_its_group() {
     assert_eq!(writer.count(), 0, "the login did not wait");
     administer(&cluster, "a", "SET wsrep_on = OFF; SET GLOBAL wsrep_reject_queries = NONE");
     writer.goes_on(20);
-    let written = writer.stop();
-    assert_eq!(written.errors, Vec::<String>::new());
+    writer.stop_without_errors();
 }
 
 /// Runs one group through a failure and return of the primary, a switchover, and a power failure of
@@ -70,7 +69,6 @@ pub fn survives_failures(make: &EngineSetup) {
     signal_database(&cluster, "a", Signal::SIGKILL);
     writer.goes_on(50);
     let first = writer.stop();
-    first.tell("database killed");
     cluster.until_healthy();
     for member in ALL {
         has_rows(&cluster, member, &first);
@@ -89,7 +87,6 @@ pub fn survives_failures(make: &EngineSetup) {
     // Only the remaining members receive the following writes.
     cluster.kill_members(&others);
     let second = writer.stop();
-    second.tell("member lost, then all");
 
     // The group is not formed while members that may have more transactions are down.
     cluster.run(to);

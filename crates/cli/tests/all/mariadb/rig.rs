@@ -1,35 +1,30 @@
-//! Test fixtures: MariaDB and MySQL clusters, and a client that records acknowledged rows.
+//! Test fixtures: MariaDB and MySQL clusters, and their clients.
+
+pub use crate::scenario::writer::Writer;
 
 use crate::{
     common::{
         cluster::{Cluster, Spec, signal},
         told,
     },
-    scenario::database::Database,
+    scenario::database::{Database, Rows},
 };
 use nix::{sys::signal::Signal, unistd::Pid};
 use rustls::ClientConfig;
 use sempre_mysql::{Error, Session};
 use std::{
-    collections::BTreeSet,
     path::{Path, PathBuf},
     process::Command,
-    sync::{
-        Arc,
-        atomic::{AtomicBool, AtomicU64, Ordering},
-    },
-    thread::JoinHandle,
-    time::{Duration, Instant},
+    sync::Arc,
+    time::Duration,
 };
-use tokio::{net::TcpStream, runtime::Runtime, time::timeout};
+use tokio::net::TcpStream;
 
 /// The test user, whose password is `x`.
 pub const USER: &str = "app";
 /// Creates that user, and the table of a writer.
 pub const APPLICATION: &str = "CREATE USER app@'%' IDENTIFIED BY 'x'; GRANT ALL ON t.* TO app@'%'; \
     CREATE DATABASE t; CREATE TABLE t.w (id BIGINT PRIMARY KEY)";
-/// The statement timeout.
-const ANSWER_WITHIN: Duration = Duration::from_secs(5);
 /// The pause after each row of a writer that runs alongside others. Several writers at full speed
 /// leave a joining member no CPU time to catch up.
 pub const PAUSE: Duration = Duration::from_millis(20);
@@ -164,151 +159,59 @@ pub async fn connect(address: &(String, u16), trust: &Arc<ClientConfig>) -> Resu
     Session::over(stream, Some(trust.clone()), USER, "x").await
 }
 
-/// Inserts rows on whichever member accepts them, until it is stopped.
-pub struct Writer {
-    stop: Arc<AtomicBool>,
-    written: Arc<AtomicU64>,
-    thread: JoinHandle<Written>,
-}
-
-/// The results of a writer.
-pub struct Written {
-    /// The acknowledged rows.
-    pub rows: Vec<u64>,
-    /// The longest time without an acknowledgement.
-    pub stall: Duration,
-    /// The errors of statements that failed or whose response was lost.
-    pub errors: Vec<String>,
-}
-
+/// The writers of the table `t.w`. Each begins with the row `first`.
 impl Writer {
-    /// Writes rows `from`, `from + 1`, ...
-    pub fn start(cluster: &Cluster, from: u64) -> Self {
-        let members = cluster.members.iter();
-        let members = members.map(|m| (m.address.clone(), m.port)).collect();
-        Self::at(members, trust(cluster), from)
+    /// Writes to the database of whichever member accepts it.
+    pub fn start(cluster: &Cluster, first: i64) -> Self {
+        let members = cluster.members.iter().map(|m| (m.address.clone(), m.port)).collect();
+        Self::at(members, trust(cluster), first)
     }
 
-    /// Like `start`, through one member's router.
-    pub fn through(cluster: &Cluster, member: &str, from: u64) -> Self {
-        Self::at(vec![routed(cluster, member)], trust(cluster), from)
+    /// Writes through one member's read-write port.
+    pub fn through(cluster: &Cluster, member: &str, first: i64) -> Self {
+        Self::at(vec![routed(cluster, member)], trust(cluster), first)
     }
 
     /// Writes with pauses directly to one member's database, even if it is not the primary.
-    pub fn only(cluster: &Cluster, member: &str, from: u64) -> Self {
+    pub fn only(cluster: &Cluster, member: &str, first: i64) -> Self {
         let member = cluster.member(member);
-        Self::paced(vec![(member.address.clone(), member.port)], trust(cluster), from, PAUSE)
+        Self::paced(vec![(member.address.clone(), member.port)], trust(cluster), first, PAUSE)
     }
 
     /// Writes with pauses through one member's read-only port.
-    pub fn spread(cluster: &Cluster, member: &str, from: u64) -> Self {
+    pub fn spread(cluster: &Cluster, member: &str, first: i64) -> Self {
         let (address, port) = routed(cluster, member);
-        Self::paced(vec![(address, port + 1)], trust(cluster), from, PAUSE)
+        Self::paced(vec![(address, port + 1)], trust(cluster), first, PAUSE)
     }
 
-    /// Like `start`, at these addresses in turn.
-    pub fn at(addresses: Vec<(String, u16)>, trust: Arc<ClientConfig>, from: u64) -> Self {
-        Self::paced(addresses, trust, from, Duration::ZERO)
+    /// Connects to these addresses in turn.
+    pub fn at(addresses: Vec<(String, u16)>, trust: Arc<ClientConfig>, first: i64) -> Self {
+        Self::paced(addresses, trust, first, Duration::ZERO)
     }
 
     /// Like `at`, with a pause after each row.
     pub fn paced(
         addresses: Vec<(String, u16)>,
         trust: Arc<ClientConfig>,
-        from: u64,
+        first: i64,
         pause: Duration,
     ) -> Self {
-        let (stop, written) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)));
-        let (until, count) = (stop.clone(), written.clone());
-        let thread = std::thread::spawn(move || {
-            Runtime::new().unwrap().block_on(write(&addresses, &trust, from, pause, &until, &count))
-        });
-        Self { stop, written, thread }
-    }
-
-    /// The number of acknowledged rows so far.
-    pub fn count(&self) -> usize {
-        self.written.load(Ordering::Relaxed) as usize
-    }
-
-    /// Waits until this many more rows are acknowledged.
-    pub fn goes_on(&self, rows: u64) {
-        let until = self.written.load(Ordering::Relaxed) + rows;
-        crate::common::until("clients write", || {
-            (self.written.load(Ordering::Relaxed) >= until).then_some(())
-        });
-    }
-
-    pub fn stop(self) -> Written {
-        self.stop.store(true, Ordering::Relaxed);
-        self.thread.join().unwrap()
-    }
-}
-
-async fn write(
-    addresses: &[(String, u16)],
-    trust: &Arc<ClientConfig>,
-    from: u64,
-    pause: Duration,
-    stop: &AtomicBool,
-    count: &AtomicU64,
-) -> Written {
-    let mut seen = Written { rows: Vec::new(), stall: Duration::ZERO, errors: Vec::new() };
-    let mut session = None;
-    let mut last = Instant::now();
-    let mut members = addresses.iter().cycle();
-    // A row whose response was lost may exist, so the next attempt uses a new row.
-    for row in from.. {
-        if stop.load(Ordering::Relaxed) {
-            break;
-        }
-        let attempt = async {
-            let open = match session.take() {
-                Some(open) => open,
-                None => connect(members.next().unwrap(), trust).await?,
-            };
-            let open = session.insert(open);
-            open.run([format!("INSERT INTO t.w VALUES ({row})")]).await
+        let mut addresses = addresses.into_iter().cycle();
+        let open = async move || anyhow::Ok(connect(&addresses.next().unwrap(), &trust).await?);
+        let insert = async |session: &mut Session, row: i64| {
+            session.run([format!("INSERT INTO t.w VALUES ({row})")]).await?;
+            anyhow::Ok(())
         };
-        match timeout(ANSWER_WITHIN, attempt).await {
-            Ok(Ok(())) => {
-                seen.rows.push(row);
-                seen.stall = seen.stall.max(last.elapsed());
-                last = Instant::now();
-                count.fetch_add(1, Ordering::Relaxed);
-                std::thread::sleep(pause);
-            }
-            failed => {
-                session = None;
-                let error = match failed {
-                    Ok(Err(error)) => error.to_string(),
-                    _ => "no answer".into(),
-                };
-                if seen.errors.last() != Some(&error) {
-                    eprintln!("row {row}: {error}");
-                }
-                seen.errors.push(error);
-                tokio::time::sleep(Duration::from_millis(10)).await;
-            }
-        }
-    }
-    seen
-}
-
-impl Written {
-    /// Prints a summary.
-    pub fn tell(&self, what: &str) {
-        let Self { rows, stall, errors } = self;
-        eprintln!("{what}: {} rows, {stall:?} stall, {} errors", rows.len(), errors.len());
+        Self::spawn(first, pause, open, insert)
     }
 }
 
 /// Waits until this member has all acknowledged rows. A standby may lag slightly.
-pub fn has_rows(cluster: &Cluster, member: &str, written: &Written) {
-    assert!(!written.rows.is_empty(), "nothing was acknowledged");
+pub fn has_rows(cluster: &Cluster, member: &str, rows: &Rows) {
+    assert!(!rows.is_empty(), "nothing was acknowledged");
     crate::common::until(&format!("{member} has all acknowledged rows"), || {
         let there = administer(cluster, member, "SELECT id FROM t.w");
-        let there: BTreeSet<u64> = there.lines().map(|line| line.parse().unwrap()).collect();
-        written.rows.iter().all(|row| there.contains(row)).then_some(())
+        let there: Rows = there.lines().map(|line| line.parse().unwrap()).collect();
+        there.is_superset(rows).then_some(())
     });
 }

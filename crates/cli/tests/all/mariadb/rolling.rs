@@ -9,8 +9,7 @@ fn restarts_every_server(topology: &'static str) {
     writer.goes_on(10);
     cluster.ok(&["restart", "--rolling"]);
     writer.goes_on(10);
-    let written = writer.stop();
-    assert!(written.errors.is_empty(), "{:?}", written.errors);
+    let written = writer.stop_without_errors();
     let after = cluster.until_healthy();
     assert_ne!(after["primary"], "a");
     for (index, name) in ["a", "b", "c"].into_iter().enumerate() {

@@ -50,8 +50,7 @@ fn rotates(make: &EngineSetup) {
     writer.goes_on(20);
     cluster.ok(&["rotate", "--yes"]);
     writer.goes_on(20);
-    let written = writer.stop();
-    assert!(written.errors.is_empty(), "{:?}", written.errors);
+    let written = writer.stop_without_errors();
     assert!(!logs_in(&old.admin));
     for member in ["a", "b"] {
         let after = administer(&cluster, member, accounts);
@@ -90,8 +89,7 @@ fn rotates_with_a_standby_site(make: &EngineSetup) {
     west.until_following();
     east.site(&["switchover", "--yes"]);
     writer.goes_on(20);
-    let written = writer.stop();
-    assert!(written.errors.is_empty(), "{:?}", written.errors);
+    let written = writer.stop_without_errors();
     east.until_following();
     has_rows(&east, "a", &written);
     has_rows(&west, "y", &written);

@@ -1,14 +1,19 @@
 //! Tests of routing in MariaDB and MySQL clusters.
 
-use crate::mariadb::operations::wait_for_value;
-use crate::mariadb::rig::{
-    EngineSetup, MARIADB, Writer, administer, cluster, connect, has_code, has_rows, routed, trust,
+use crate::mariadb::{
+    operations::wait_for_value,
+    rig::{EngineSetup, MARIADB, Writer, administer, cluster, connect, has_rows, routed, trust},
 };
 use sempre_mysql::{Error, Session};
 use std::net::IpAddr;
 use tokio::net::TcpSocket;
 
-const ACCESS_DENIED: u16 = 1045;
+/// MariaDB refuses an unknown account like a random other one, which may have no password.
+#[track_caller]
+fn is_denied<T>(login: Result<T, Error>) {
+    let error = login.err();
+    assert!(matches!(error, Some(Error::Server { code: 1045 | 1698, .. })), "{error:?}");
+}
 
 #[test]
 fn sessions_outlive_their_primary() {
@@ -31,8 +36,8 @@ fn sessions_move_although_the_routing_member_has_outdated_accounts() {
             Session::over(stream, None, user, password).await
         })
     };
-    has_code(log_in("altered", "old"), ACCESS_DENIED);
-    has_code(log_in("created", "wrong"), ACCESS_DENIED);
+    is_denied(log_in("altered", "old"));
+    is_denied(log_in("created", "wrong"));
     let sessions = ["created", "altered"].map(|user| log_in(user, "x").unwrap());
     cluster.switchover(&["--to", "c"]);
     for mut session in sessions {
@@ -96,14 +101,8 @@ fn the_account_is_chosen_by_the_clients_address() {
         })
     };
     assert_eq!(account("ann").unwrap(), "ann@127.0.0.77");
-    // MariaDB checks an unknown account like a random other one, which may use a socket's credentials.
-    for user in ["bob", "root"] {
-        let error = account(user).unwrap_err();
-        assert!(
-            matches!(error, Error::Server { code: ACCESS_DENIED | 1698, .. }),
-            "{user}: {error}"
-        );
-    }
+    is_denied(account("bob"));
+    is_denied(account("root"));
     let networks = "SELECT @@proxy_protocol_networks";
     let listed = administer(&cluster, "a", networks);
     administer(&cluster, "a", "SET GLOBAL proxy_protocol_networks = ''");
@@ -129,16 +128,13 @@ pub fn carried(make: &EngineSetup) {
     assert!(repairs.is_empty(), "a member that joins needs no repair: {repairs:?}");
     cluster.switchover(&["--to", "c"]);
     writer.goes_on(50);
-    let written = writer.stop();
-    written.tell("switchover");
-    assert!(written.errors.is_empty(), "a planned switchover is a pause: {:?}", written.errors);
+    let written = writer.stop_without_errors();
 
     let writer = Writer::through(&cluster, "b", 1_000_000);
     writer.goes_on(50);
     cluster.kill_members(&["c"]);
     writer.goes_on(50);
     let after = writer.stop();
-    after.tell("member lost");
     let found = runtime.block_on(idle.query("SELECT @who, DATABASE()")).unwrap();
     let values: Vec<_> = found.rows[0].iter().flatten().map(String::as_str).collect();
     assert_eq!(values, ["ann", "t"]);

@@ -10,8 +10,8 @@ use crate::{
         until,
     },
     mariadb::rig::{
-        EngineSetup, MARIADB, Writer, Written, administer, cluster_with, connect, has_rows, routed,
-        trust, try_to_administer,
+        EngineSetup, MARIADB, Writer, administer, cluster_with, connect, has_rows, routed, trust,
+        try_to_administer,
     },
 };
 use std::fs;
@@ -114,9 +114,7 @@ fn switch_over_and_back(make: &EngineSetup, east: &Cluster, west: &Cluster) {
         to.until_healthy();
     }
     writers.iter().for_each(|writer| writer.goes_on(5));
-    for written in writers.into_iter().map(Writer::stop).collect::<Vec<Written>>() {
-        written.tell("two site switchovers");
-        assert_eq!(written.errors, [""; 0]);
+    for written in writers.into_iter().map(Writer::stop_without_errors).collect::<Vec<_>>() {
         has_rows(east, &primary(east), &written);
     }
     until_equal(east, west);

@@ -1,6 +1,7 @@
 """PyMongo with default settings, for the tests of MongoDB clusters.
 
 client.py eval URI EXPRESSION   prints the value as JSON
+client.py insert URI            inserts each number of its input, and prints a line after each
 client.py load URI              writes until its input ends, then prints what it saw as JSON
 """
 
@@ -109,11 +110,18 @@ def load(client):
     }
 
 
+def insert_numbers(client):
+    for line in sys.stdin:
+        client.app.w.insert_one({"_id": int(line)})
+        print("acknowledged", flush=True)
+
+
 def main():
     with pymongo.MongoClient(sys.argv[2], event_listeners=[FailureLog()]) as client:
         names = {"client": client, "admin": client.admin, "app": client.app, "pymongo": pymongo}
         try:
-            result = load(client) if sys.argv[1] == "load" else eval(sys.argv[3], names)
+            run = {"load": load, "insert": insert_numbers, "eval": lambda _: eval(sys.argv[3], names)}
+            result = run[sys.argv[1]](client)
         except pymongo.errors.PyMongoError as error:
             # A test can name the exception or any of its base classes.
             sys.exit(f"{[kind.__name__ for kind in type(error).mro()]}: {error}")

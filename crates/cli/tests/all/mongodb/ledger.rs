@@ -1,4 +1,5 @@
-//! Writers that record every acknowledgement, and the comparison of restored data with them.
+//! Writers that record the time and the oplog timestamp of every acknowledgement,
+//! and the comparison of restored data with them.
 
 use crate::{
     common::until,
@@ -71,15 +72,6 @@ impl Target {
 }
 
 impl Ledger {
-    /// The IDs of the acknowledged writes.
-    pub fn acknowledged(self) -> BTreeSet<String> {
-        self.0
-            .into_iter()
-            .flatten()
-            .filter_map(|write| write.acknowledged.and(Some(write.id)))
-            .collect()
-    }
-
     /// The acknowledgements of the writes that began and ended in this period.
     pub fn between(&self, from_ms: u64, to_ms: u64) -> Vec<Acknowledgement> {
         let writes = self.0.iter().flatten().filter(|write| write.began_ms > from_ms);

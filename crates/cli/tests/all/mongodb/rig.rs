@@ -5,7 +5,10 @@ use crate::{
         cluster::{Cluster, Spec, data},
         told, until,
     },
-    scenario::database::{Database, found},
+    scenario::{
+        database::{Database, found},
+        writer::Writer,
+    },
 };
 use nix::unistd::Pid;
 use serde_json::{Value, json};
@@ -14,7 +17,9 @@ use std::{
     io::{BufRead, BufReader, Read},
     path::PathBuf,
     process::{Child, ChildStdout, Command, Stdio},
+    time::Duration,
 };
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 const CLIENT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/all/mongodb/client.py");
 /// The offsets of the routed ports from the database port.
@@ -153,6 +158,22 @@ pub fn until_electable(cluster: &Cluster) {
 pub fn server(cluster: &Cluster, name: &str) -> Pid {
     let lock = fs::read_to_string(cluster.data_dir(name).join("mongod.lock")).unwrap();
     Pid::from_raw(lock.trim().parse().unwrap())
+}
+
+/// PyMongo inserts the numbers from `first` on into `app.w`.
+pub fn writer(uri: String, first: i64) -> Writer {
+    let connect = async move || {
+        let mut command = tokio::process::Command::from(client(&["insert", &uri]));
+        anyhow::Ok(command.stdin(Stdio::piped()).stdout(Stdio::piped()).kill_on_drop(true).spawn()?)
+    };
+    let insert = async |child: &mut tokio::process::Child, row: i64| {
+        child.stdin.as_mut().unwrap().write_all(format!("{row}\n").as_bytes()).await?;
+        // After an error, the client prints it and exits.
+        let mut answer = [0; "acknowledged\n".len()];
+        child.stdout.as_mut().unwrap().read_exact(&mut answer).await?;
+        anyhow::Ok(())
+    };
+    Writer::spawn(first, Duration::from_millis(20), connect, insert)
 }
 
 /// Waits until every load has written for a while. A driver retries only once, so the next fault

@@ -4,11 +4,11 @@ use super::rig::{self, data_node, process, writer};
 use crate::{
     common::cluster::signal,
     mariadb::rig::{administer, connect, has_code, has_rows, routed, trust},
-    scenario::until_leader_replaces,
+    scenario::{database::Rows, until_leader_replaces},
 };
 use nix::sys::signal::Signal;
 use sempre_model::Condition;
-use std::{collections::BTreeSet, fs, time::Duration};
+use std::{fs, time::Duration};
 
 #[test]
 #[ignore = "needs MySQL and NDB Cluster"]
@@ -36,20 +36,12 @@ fn failed_nodes_restart_and_sessions_continue() {
     }
 
     // A row exists if it was acknowledged, and may exist only if its outcome was reported as unknown.
-    for (number, written) in (1..).zip(clients.map(|it| it.stop())) {
-        has_rows(&cluster, "a", &written);
-        let stored = administer(
-            &cluster,
-            "a",
-            &format!("SELECT id FROM t.w WHERE id DIV 1000000 = {number}"),
-        );
-        let stored = BTreeSet::from_iter(stored.lines().map(|it| it.parse::<u64>().unwrap()));
-        let failed = (number * 1_000_000..).filter(|row| !written.rows.contains(row));
-        for (error, row) in written.errors.iter().zip(failed) {
-            assert!(
-                !stored.contains(&row) || error.contains("1180") || error == "no answer",
-                "{row}: {error}"
-            );
+    for written in clients.map(|it| it.finish()) {
+        has_rows(&cluster, "a", &written.rows);
+        let stored = administer(&cluster, "a", "SELECT id FROM t.w");
+        let stored = Rows::from_iter(stored.lines().map(|it| it.parse::<i64>().unwrap()));
+        for (row, error) in written.errors.iter().filter(|(row, _)| stored.contains(row)) {
+            assert!(error.contains("1180") || error == "no answer", "{row}: {error}");
         }
     }
 }
@@ -64,10 +56,9 @@ fn lost_node_group_recovers_to_its_checkpoint_and_a_shutdown_loses_nothing() {
     std::thread::sleep(Duration::from_secs(2));
     nodes.into_iter().for_each(|node| signal(node, Signal::SIGKILL));
     cluster.until_field("/writable", false);
-    let mut written = client.stop();
+    let written: Rows = client.stop().into_iter().take(on_disk).collect();
     assert!(cluster.until_healthy()["ndb"]["last_down_unix_ms"].is_u64());
     cluster.until_event("all data nodes have stopped");
-    written.rows.truncate(on_disk);
     has_rows(&cluster, "b", &written);
 
     let client = writer(&cluster, "b", 1_000_000);

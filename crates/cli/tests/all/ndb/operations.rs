@@ -3,7 +3,8 @@
 use super::rig::{self, data_node, writer};
 use crate::{
     common::http_get,
-    mariadb::rig::{Written, administer, has_rows, mysql},
+    mariadb::rig::{Writer, administer, has_rows, mysql},
+    scenario::{database::Rows, writer::Written},
 };
 use sempre_model::Condition;
 use std::{
@@ -12,10 +13,15 @@ use std::{
     path::Path,
 };
 
-/// Each of two data nodes may abort the transaction that is in progress when it shuts down. NDB
-/// gives several reasons for that, all under the temporary error 1297.
-pub fn had_no_outage(Written { errors, .. }: &Written) {
-    assert!(errors.len() <= 2 && errors.iter().all(|it| it.contains("(error 1297)")), "{errors:?}");
+/// Stops a client, and returns its rows. Each of two data nodes may abort the transaction that is in
+/// progress when it shuts down. NDB gives several reasons for that, all under the temporary error 1297.
+pub fn stop_without_outage(client: Writer) -> Rows {
+    let Written { rows, errors } = client.finish();
+    assert!(
+        errors.len() <= 2 && errors.iter().all(|it| it.1.contains("(error 1297)")),
+        "{errors:?}"
+    );
+    rows
 }
 
 #[test]
@@ -55,8 +61,7 @@ fn rolling_restart_applies_parameters_without_an_outage() {
     cluster.ok(&["restart", "--rolling"]);
     cluster.until_healthy();
     cluster.ok(&["drill", "failover", "--yes"]);
-    let written = client.stop();
-    had_no_outage(&written);
+    let written = stop_without_outage(client);
     let data_threads = "SELECT COUNT(*) FROM ndbinfo.threads WHERE HEX(thread_name) = HEX('ldm')";
     assert_eq!(administer(&cluster, "a", data_threads), "4\n");
     let metrics = http_get(&cluster.member("a").rest(), "/metrics").unwrap();
@@ -98,8 +103,7 @@ fn rolling_restart_upgrades_the_sql_nodes() {
     install(&new, &installed);
     cluster.ok(&["restart", "--rolling"]);
     cluster.until_healthy();
-    let written = client.stop();
-    had_no_outage(&written);
+    let written = stop_without_outage(client);
     assert_eq!(are_old(), [false; 2]);
     for member in ["a", "b"] {
         has_rows(&cluster, member, &written);
@@ -125,8 +129,7 @@ fn second_node_group_is_added_while_clients_write() {
     rig::has_trigger(&cluster, "b");
     let holders = "SELECT COUNT(DISTINCT node_id) FROM ndbinfo.memory_per_fragment WHERE fq_name = 't/def/w' AND fixed_elem_count > 0";
     assert_eq!(administer(&cluster, "d", holders), "4\n");
-    let written = client.stop();
-    had_no_outage(&written);
+    let written = stop_without_outage(client);
 
     let client = writer(&cluster, "d", 1_000_000);
     cluster.kill_members(&["a", "c"]);

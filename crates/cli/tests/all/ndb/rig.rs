@@ -47,7 +47,7 @@ pub fn start_configured(mut cluster: Cluster) -> Cluster {
 }
 
 /// A client that has begun to write through a member's router.
-pub fn writer(cluster: &Cluster, through: &str, from: u64) -> Writer {
+pub fn writer(cluster: &Cluster, through: &str, from: i64) -> Writer {
     let writer = Writer::paced(vec![routed(cluster, through)], trust(cluster), from, PAUSE);
     writer.goes_on(20);
     writer

@@ -63,8 +63,7 @@ fn rolling_restart_applies_programs_only_of_the_same_series() {
     let (before, client) = (nodes(), writer(&cluster, "a", 1));
     cluster.ok(&["restart", "--rolling"]);
     cluster.until_healthy();
-    let written = client.stop();
-    super::operations::had_no_outage(&written);
+    let written = super::operations::stop_without_outage(client);
     has_rows(&cluster, "b", &written);
     assert!(nodes().iter().all(|it| !before.contains(it)));
 }

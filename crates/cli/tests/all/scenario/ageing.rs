@@ -89,7 +89,7 @@ fn run(database: &Database) {
             renew_certificates(&mut cluster, step);
         }
         database.insert(&cluster, step);
-        rows.insert(step.to_string());
+        rows.insert(step.into());
         for member in MEMBERS {
             until("the row is replicated", || {
                 database.rows(&cluster, member).ok().filter(|found| *found == rows)
@@ -109,14 +109,12 @@ fn run(database: &Database) {
     cluster.kill_members(&[others[0].as_str()]);
     cluster.run(&others[0]);
     database.insert(&cluster, STEPS + 1);
-    rows.insert((STEPS + 1).to_string());
+    rows.insert((STEPS + 1).into());
     until_replicated_and_archived(database, &cluster, &rows);
     cluster.switchover(&["--to", &others[1]]);
     cluster.until_healthy();
     assert_eq!(cluster.until_primary(), others[1]);
-    let writer = database.writer(&cluster, &others[0], 1_000);
-    writer.until_progress();
-    let acknowledged = writer.stop();
+    let acknowledged = database.writer(&cluster, &others[0], 1_000).stop();
     let at_end = database.rows(&cluster, &others[1]).unwrap();
     assert!(at_end.is_superset(&rows) && at_end.is_superset(&acknowledged));
     until_replicated_and_archived(database, &cluster, &at_end);

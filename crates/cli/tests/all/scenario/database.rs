@@ -1,30 +1,24 @@
 //! The clusters and the clients of all engines behind one interface.
 
+use super::writer::Writer;
 use crate::{
     common::{
         cluster::{Cluster, Spec, data},
         timers::patient_options,
-        writer,
     },
     mariadb::rig::{self as mysql, EngineSetup},
-    mongodb::{backups::last_entry, ledger, rig as mongodb},
+    mongodb::{backups::last_entry, rig as mongodb},
 };
 use std::{collections::BTreeSet, path::Path};
 
 /// The keys of rows or documents.
-pub type Rows = BTreeSet<String>;
+pub type Rows = BTreeSet<i64>;
 
 pub enum Database {
     Postgresql,
     /// MariaDB or MySQL, with a topology.
     Mysql(EngineSetup, &'static str),
     Mongodb,
-}
-
-pub enum Writer {
-    Postgresql(writer::Writer),
-    Mysql(mysql::Writer),
-    Mongodb(ledger::Writers),
 }
 
 impl Database {
@@ -60,7 +54,7 @@ impl Database {
         match self {
             Self::Postgresql => cluster.form(&[]),
             Self::Mysql(engine, topology) => {
-                let mut options = vec!["--engine", engine.name, "--topology", topology];
+                let mut options = vec!["--engine", engine.name, "--topology", *topology];
                 if engine.name == "mysql" {
                     // The schema takes about 100 MB in each server, and slows every start.
                     options.extend(["--set", "parameters.performance_schema=OFF"]);
@@ -93,22 +87,21 @@ impl Database {
         });
     }
 
-    /// Starts a client at a member's read-write port. Numeric keys begin at `first`.
+    /// A client that has begun to write through a member's read-write port, near the row `first`.
     pub fn writer(&self, cluster: &Cluster, member: &str, first: u32) -> Writer {
-        match self {
-            Self::Postgresql => {
-                let dsn = cluster.member(member).read_write();
-                Writer::Postgresql(writer::Writer::start(&dsn, first.into()))
-            }
+        let first = i64::from(first);
+        let writer = match self {
+            Self::Postgresql => Writer::postgresql(&cluster.member(member).read_write(), first + 1),
             Self::Mysql(..) => {
                 let (at, trust) = (vec![mysql::routed(cluster, member)], mysql::trust(cluster));
-                Writer::Mysql(mysql::Writer::paced(at, trust, first.into(), mysql::PAUSE))
+                Writer::paced(at, trust, first, mysql::PAUSE)
             }
             Self::Mongodb => {
-                let uri = mongodb::uri(cluster, member, mongodb::READ_WRITE);
-                Writer::Mongodb(ledger::Writers::start(&uri))
+                mongodb::writer(mongodb::uri(cluster, member, mongodb::READ_WRITE), first)
             }
-        }
+        };
+        writer.until_progress();
+        writer
     }
 
     /// Inserts a row on the primary, without TLS.
@@ -131,11 +124,12 @@ impl Database {
             Self::Postgresql => cluster.try_sql(member, "select id from w")?,
             Self::Mysql(..) => mysql::try_to_administer(cluster, member, "SELECT id FROM t.w")?,
             Self::Mongodb => {
-                let keys = mongodb::eval(&mongodb::uri(cluster, member, 0), ledger::STORED)?;
+                let keys =
+                    mongodb::eval(&mongodb::uri(cluster, member, 0), "app.w.distinct('_id')")?;
                 return Ok(serde_json::from_value(keys).unwrap());
             }
         };
-        Ok(lines.lines().map(str::to_owned).collect())
+        Ok(lines.lines().map(|line| line.parse().unwrap()).collect())
     }
 }
 
@@ -148,23 +142,4 @@ pub fn found(cluster: &mut Cluster, options: &[&str]) -> String {
     assert_eq!(code, 0, "{init:?}: {advice}");
     cluster.run(&first);
     advice
-}
-
-impl Writer {
-    pub fn until_progress(&self) {
-        match self {
-            Self::Postgresql(writer) => writer.goes_on(),
-            Self::Mysql(writer) => writer.goes_on(10),
-            Self::Mongodb(writers) => writers.until_progress(),
-        }
-    }
-
-    /// Stops the client, and returns the rows that it saw acknowledged.
-    pub fn stop(self) -> Rows {
-        match self {
-            Self::Postgresql(writer) => writer.stop().iter().map(i64::to_string).collect(),
-            Self::Mysql(writer) => writer.stop().rows.iter().map(u64::to_string).collect(),
-            Self::Mongodb(writers) => writers.finish().acknowledged(),
-        }
-    }
 }

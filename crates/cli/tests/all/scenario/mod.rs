@@ -9,6 +9,7 @@ pub mod differential;
 mod drills;
 mod slow_disk;
 mod unrestorable;
+pub mod writer;
 
 use crate::{
     common::{
@@ -120,7 +121,6 @@ fn run_on(database: &Database, mut cluster: Cluster) {
     let target = quiet_time();
 
     let writer = database.writer(&cluster, "c", 1_000_000);
-    writer.until_progress();
     let at_end = checked_rows(database, &cluster, &writer.stop());
     assert!(at_end.is_superset(&at_target) && at_end != at_target);
     until_replicated_and_archived(database, &cluster, &at_end);

@@ -80,15 +80,6 @@ impl Machines {
     /// Writes until the primary's watermark has moved twice, and returns all rows.
     pub fn write(&mut self) -> Rows {
         let primary = self.cluster.until_primary();
-        if matches!(self.database, Database::Mongodb) {
-            // The writers need the cluster time, which a server sends once it has loaded its keys.
-            rig::until_on(
-                &self.cluster,
-                &primary,
-                "'operationTime' in admin.command('ping')",
-                true,
-            );
-        }
         self.next_key += 1_000_000;
         let writer = self.database.writer(&self.cluster, &primary, self.next_key);
         for _ in 0..2 {

@@ -243,7 +243,7 @@ fn killed_backup_leaves_nothing(make: &EngineSetup) {
         until("the backup copies", || is_copying().then_some(()));
         let writer = Writer::start(cluster, 0);
         writer.goes_on(100);
-        assert_eq!(writer.stop().errors, Vec::<String>::new());
+        writer.stop_without_errors();
         let lock = cluster.member("b").dir.join(make.name).join("backup.lock");
         let has_lock = |worker: &Pid| {
             let mut files = fs::read_dir(format!("/proc/{worker}/fd")).unwrap().flatten();

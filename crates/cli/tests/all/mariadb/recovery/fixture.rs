@@ -6,13 +6,11 @@ use crate::{
         text,
     },
     mariadb::rig::{EngineSetup, administer, cluster_of, log_end, try_to_administer},
-    scenario::restore_into,
+    scenario::{database::Rows, restore_into},
 };
 use serde_json::Value;
-use std::{collections::BTreeSet, fs, os::unix::fs::PermissionsExt, path::PathBuf};
+use std::{fs, os::unix::fs::PermissionsExt, path::PathBuf};
 use tempfile::TempDir;
-
-pub type Rows = BTreeSet<i64>;
 
 const ROWS: &str = "SELECT id FROM t.w";
 

@@ -1,9 +1,10 @@
 //! In-place restores.
 
-use super::fixture::{Rows, Setup};
+use super::fixture::Setup;
 use crate::{
     common::told,
     mariadb::rig::{Writer, has_rows},
+    scenario::database::Rows,
 };
 use std::{fs, path::Path};
 

@@ -1,10 +1,10 @@
 //! Restores to points on both sides of a failover.
 
-use super::fixture::{Rows, Setup, time_text};
+use super::fixture::{Setup, time_text};
 use crate::{
     common::until,
     mariadb::rig::{Writer, administer, signal_database, try_to_administer},
-    scenario::until_leader_replaces,
+    scenario::{database::Rows, until_leader_replaces},
 };
 use nix::sys::signal::Signal;
 use sempre_member::clock::now_unix_ms;
@@ -79,10 +79,10 @@ pub fn around_a_failover(mut setup: Setup) -> Setup {
     setup.cluster.switchover(&["--to", cloned]);
     setup.cluster.primary_is(cloned);
     let late = random_moment(&writer);
-    let written = writer.stop().rows;
+    let written = Vec::from_iter(writer.stop());
     let second = mark(&setup, -2);
     let last = mark(&setup, -3);
-    assert!(written.iter().all(|row| last.rows.contains(&(*row as i64))));
+    assert!(written.iter().all(|row| last.rows.contains(row)));
     setup.archived();
     setup.cluster.kill_members(&["a", "b", "c"]);
 
@@ -93,7 +93,7 @@ pub fn around_a_failover(mut setup: Setup) -> Setup {
         let prefix = last.rows.range(first.row..=newest).copied().collect::<Rows>();
         assert_eq!(rows, prefix);
         let (earliest, latest) = (written[moment.before - 1], written[moment.after]);
-        assert!((earliest..=latest).contains(&(newest as u64)), "{earliest} {newest} {latest}");
+        assert!((earliest..=latest).contains(&newest), "{earliest} {newest} {latest}");
     }
     assert_eq!(setup.restored_rows(&["--to-gtid", &first.gtid]), first.rows);
     assert_eq!(setup.restored_rows(&["--before-gtid", &last.gtid]), second.rows);

@@ -28,11 +28,11 @@ pub fn from_repository(mut setup: Setup) {
     setup.until_streaming();
     let event = setup.cluster.until_event("MB fetched");
     assert!(event.starts_with("b "), "{event}");
-    let written = writer.stop().rows;
+    let written = writer.stop();
     // A commit for which the writer stopped waiting ends before this one.
     setup.insert(-5);
     let rows = setup.rows();
-    assert!(written.iter().all(|row| rows.contains(&(*row as i64))));
+    assert!(rows.is_superset(&written));
     setup.all_have(&["b"], &rows);
     setup.expect_no_clone("b");
 }

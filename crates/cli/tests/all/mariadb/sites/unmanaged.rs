@@ -106,7 +106,7 @@ fn migrate(make: &EngineSetup, options: &str) {
     site.ok(&["restart", "--rolling"]);
     let writer = write(500_000);
     writer.goes_on(10);
-    written.rows.extend(writer.stop().rows);
+    written.extend(writer.stop());
     site.until_following();
     ["m1", "m2"].iter().for_each(|name| has_rows(&site, name, &written));
     until("the status shows no lag", || (site.site_status()?["lag_seconds"] == 0.0).then_some(()));
@@ -118,7 +118,7 @@ fn migrate(make: &EngineSetup, options: &str) {
     writer.goes_on(10);
     site.ok(&["switchover", "--yes"]);
     writer.goes_on(10);
-    written.rows.extend(writer.stop().rows);
+    written.extend(writer.stop());
     site.until_healthy();
     ["m1", "m2"].iter().for_each(|name| has_rows(&site, name, &written));
 }
