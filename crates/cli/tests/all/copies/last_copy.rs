@@ -4,8 +4,8 @@ use crate::{
     cluster::major_upgrade::layouts::Volume,
     common::cluster::{Cluster, data},
     mariadb::{
-        operations::{patient, wait_for_value},
-        rig::{MARIADB, administer},
+        operations::wait_for_value,
+        rig::{MARIADB, administer, cluster},
     },
 };
 use std::{fs::File, os::unix::fs::FileExt};
@@ -80,7 +80,7 @@ fn reinit_without_room_has_the_source_repaired_before_it_removes_the_old_data() 
 
 #[test]
 fn damaged_mariadb_primary_is_not_cloned_but_gives_way_and_is_replaced() {
-    let cluster = patient(&MARIADB, &["a", "b"]);
+    let cluster = cluster(&MARIADB, &["a", "b"]);
     let fill = "USE t; CREATE TABLE orders (i INT PRIMARY KEY, v CHAR(32)); \
         INSERT INTO orders SELECT seq, MD5(seq) FROM seq_1_to_20000";
     administer(&cluster, "a", fill);

@@ -57,11 +57,6 @@ fn loses_no_row(make: &EngineSetup) {
     replication::failover_removes_what_blocks_the_applier(&mut cluster, make);
 }
 
-/// A cluster that tolerates a loaded machine.
-pub fn patient(make: &EngineSetup, names: &[&str]) -> Cluster {
-    cluster(make, names)
-}
-
 /// A statement in the spelling of this server.
 pub fn spelled(make: &EngineSetup, statement: &str) -> String {
     let words = [("SLAVE", "REPLICA"), ("master", "source"), ("slave", "replica")];

@@ -3,8 +3,8 @@
 use crate::{
     common::{Background, cluster::signal, conditions::warning, processes_below},
     mariadb::{
-        operations::{patient, wait_for_value},
-        rig::{MARIADB, administer, cluster_of},
+        operations::wait_for_value,
+        rig::{MARIADB, administer, cluster, cluster_of},
     },
 };
 use nix::{
@@ -19,7 +19,7 @@ use std::{
 
 #[test]
 fn stalled_clone_does_not_block_the_donors_clients_and_continues() {
-    let cluster = patient(&MARIADB, &["a", "b"]);
+    let cluster = cluster(&MARIADB, &["a", "b"]);
     // A MyISAM table is copied under the lock.
     let fill = "USE t; CREATE TABLE old (f CHAR(250)) ENGINE = MyISAM CHARSET latin1; \
         INSERT INTO old SELECT '' FROM seq_1_to_400000";

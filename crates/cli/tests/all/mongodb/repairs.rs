@@ -1,11 +1,8 @@
 //! Members whose data is rolled back, too old, or gone.
 
 use crate::{
-    common::{
-        Background,
-        cluster::{Cluster, data},
-    },
-    mongodb::rig::{self, on, standbys, until_on},
+    common::{Background, cluster::Cluster, conditions::warning},
+    mongodb::rig::{self, on, standbys, stop_replication, until_on},
 };
 use sempre_model::Condition;
 use serde_json::json;
@@ -16,17 +13,13 @@ const KEPT: &str = "app.rows.count_documents({'_id': 'kept'})";
 #[test]
 #[ignore = "needs MongoDB"]
 fn rolled_back_emptied_and_stale_members_are_repaired() {
-    let mut cluster = Cluster::configure(vec![data("m1"), data("m2"), data("m3")]);
     // The oplog is truncated only up to the last checkpoint.
     let own = json!({
         "replication": { "oplogSizeMB": 5 },
         "storage": { "syncPeriodSecs": 1 },
         "setParameter": { "enableTestCommands": 1 },
     });
-    for name in ["m1", "m2", "m3"] {
-        rig::set_own_file(&mut cluster, name, &own, "");
-    }
-    rig::form(&mut cluster);
+    let mut cluster = rig::start_with(rig::three(), &own);
     on(&cluster, "m1", "app.rows.insert_one({'_id': 'kept'}).acknowledged");
     rolled_back_write_is_salvaged(&mut cluster);
     emptied_member_waits_for_a_primary(&mut cluster);
@@ -36,12 +29,8 @@ fn rolled_back_emptied_and_stale_members_are_repaired() {
 #[test]
 #[ignore = "needs MongoDB"]
 fn member_that_cannot_roll_back_is_named_with_the_cause_and_reinitialized() {
-    let mut cluster = Cluster::configure(vec![data("m1"), data("m2"), data("m3")]);
     let own = json!({ "setParameter": { "enableTestCommands": 1, "rollbackTimeLimitSecs": 1 } });
-    for name in ["m1", "m2", "m3"] {
-        rig::set_own_file(&mut cluster, name, &own, "");
-    }
-    rig::form(&mut cluster);
+    let mut cluster = rig::start_with(rig::three(), &own);
     on(&cluster, "m1", "app.rows.insert_one({'_id': 'kept'}).acknowledged");
     stop_replication(&cluster, "alwaysOn");
     let write = "app.rows.with_options(write_concern=pymongo.WriteConcern(1, j=True)).insert_one({}).inserted_id.generation_time.timestamp()";
@@ -59,13 +48,6 @@ fn member_that_cannot_roll_back_is_named_with_the_cause_and_reinitialized() {
     cluster.ok_at("m2", &["reinit", "m1", "--yes"]);
     cluster.until_healthy();
     until_on(&cluster, "m1", "app.rows.count_documents({})", 1);
-}
-
-fn stop_replication(cluster: &Cluster, mode: &str) {
-    let command = format!("admin.command('configureFailPoint', 'stopReplProducer', mode='{mode}')");
-    for name in ["m2", "m3"] {
-        on(cluster, name, &command);
-    }
 }
 
 fn rolled_back_write_is_salvaged(cluster: &mut Cluster) {
@@ -129,7 +111,7 @@ fn stale_member_is_cloned(cluster: &mut Cluster) {
         let filler = "[app.filler.replace_one({}, {'x': str(i) * 500000}, True).acknowledged for i in range(4)]";
         on(cluster, &primary, filler);
         let is_past = |name: &String| on(cluster, name, oldest).as_u64() > stopped_at;
-        let warns = cluster.status()?["oddities"].to_string().contains("covers less than");
+        let warns = warning(&cluster.status()?, Condition::OplogShort, "").is_some();
         (warns && [&primary, &standbys[0]].into_iter().all(is_past)).then_some(())
     });
     cluster.run(&standbys[1]);

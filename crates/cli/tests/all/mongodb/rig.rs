@@ -39,11 +39,6 @@ pub fn init(cluster: &mut Cluster) -> String {
     found(cluster, &["--cluster", "test", "--engine", "mongodb"])
 }
 
-/// Forms a cluster of all configured members.
-pub fn form(cluster: &mut Cluster) {
-    Database::Mongodb.form(cluster);
-}
-
 pub fn start(specs: Vec<Spec>) -> Cluster {
     Database::Mongodb.cluster_of(specs)
 }

@@ -4,8 +4,8 @@ use super::{fail_over, outside_server};
 use crate::{
     common::{cluster::Cluster, told, until},
     mariadb::{
-        operations::{LockHolder, patient, wait_for_event, wait_for_value},
-        rig::{EngineSetup, MARIADB, Writer, administer, cluster_of, mysql},
+        operations::{LockHolder, wait_for_event, wait_for_value},
+        rig::{EngineSetup, MARIADB, Writer, administer, cluster, cluster_of, mysql},
     },
 };
 use sempre_model::Condition;
@@ -79,7 +79,7 @@ fn mysql_account_is_restored_after_a_crash_during_a_full_dump() {
 }
 
 fn crash_before_repair(make: &EngineSetup) {
-    let mut cluster = patient(make, &["a"]);
+    let mut cluster = cluster(make, &["a"]);
     let table = if make.name == "mysql" { "user" } else { "global_priv" };
     administer(
         &cluster,
@@ -96,7 +96,7 @@ fn crash_before_repair(make: &EngineSetup) {
 #[test]
 #[ignore = "needs MySQL"]
 fn mysql_dump_with_gtids_is_cloned_after_its_load_and_survives_a_failover() {
-    let mut cluster = patient(&mysql(), &["a", "b", "c"]);
+    let mut cluster = cluster(&mysql(), &["a", "b", "c"]);
     cluster.until_protected_by(2);
     let load = LockHolder::start(
         &cluster,
@@ -125,7 +125,7 @@ fn mysql_dump_with_gtids_is_cloned_after_its_load_and_survives_a_failover() {
 #[test]
 #[ignore = "needs MySQL"]
 fn mysql_backup_is_refused_during_a_load_with_gtids() {
-    let cluster = patient(&mysql(), &["a"]);
+    let cluster = cluster(&mysql(), &["a"]);
     cluster.add_repository();
     cluster.ok(&["backup", "run"]);
     let load = LockHolder::start(&cluster, &mysql(), "a", WITH_GTIDS);

@@ -4,10 +4,10 @@ use super::fail_over;
 use crate::{
     common::cluster::{data, signal},
     mariadb::{
-        operations::{count_events, patient, wait_for_event, wait_for_value},
+        operations::{count_events, wait_for_event, wait_for_value},
         rig::{
-            EngineSetup, MARIADB, PAUSE, Writer, administer, cluster_with, has_rows, mysql, routed,
-            trust,
+            EngineSetup, MARIADB, PAUSE, Writer, administer, cluster, cluster_with, has_rows,
+            mysql, routed, trust,
         },
     },
 };
@@ -25,7 +25,7 @@ fn mysql_flush_on_standbys_causes_no_clone() {
 }
 
 fn flush_on_standbys(make: &EngineSetup) {
-    let mut cluster = patient(make, &["a", "b", "c"]);
+    let mut cluster = cluster(make, &["a", "b", "c"]);
     cluster.until_protected_by(2);
     let writer = Writer::paced(vec![routed(&cluster, "b")], trust(&cluster), 0, PAUSE);
     for standby in ["b", "c"] {
@@ -84,7 +84,7 @@ fn mysql_cascading_standby_forgets_a_flush_that_it_received() {
 
 #[test]
 fn failover_keeps_a_commit_in_another_gtid_domain() {
-    let mut cluster = patient(&MARIADB, &["a", "b", "c"]);
+    let mut cluster = cluster(&MARIADB, &["a", "b", "c"]);
     cluster.until_protected_by(2);
     let pid = std::fs::read_to_string(cluster.member("b").dir.join("run/mariadb.pid")).unwrap();
     let stalled = Pid::from_raw(pid.trim().parse().unwrap());
@@ -99,7 +99,7 @@ fn failover_keeps_a_commit_in_another_gtid_domain() {
 
 #[test]
 fn second_errant_transaction_at_the_same_position_is_saved_beside_the_first() {
-    let cluster = patient(&MARIADB, &["a", "b"]);
+    let cluster = cluster(&MARIADB, &["a", "b"]);
     for round in [1, 2] {
         administer(&cluster, "b", &format!("INSERT INTO t.w VALUES (7700{round})"));
         cluster.until("b was cloned", |c| {
@@ -114,7 +114,7 @@ fn second_errant_transaction_at_the_same_position_is_saved_beside_the_first() {
 
 #[test]
 fn removed_primary_that_joins_with_its_old_data_saves_its_commits() {
-    let mut cluster = patient(&MARIADB, &["a", "b", "c"]);
+    let mut cluster = cluster(&MARIADB, &["a", "b", "c"]);
     cluster.ok(&["config", "set", "durability=async"]);
     wait_for_value(&cluster, "a", "SELECT @@rpl_semi_sync_master_enabled", "0");
     for standby in ["b", "c"] {

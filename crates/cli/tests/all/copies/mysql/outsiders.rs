@@ -4,8 +4,8 @@ use super::outside_server;
 use crate::{
     common::until,
     mariadb::{
-        operations::{patient, spelled, wait_for_value},
-        rig::{EngineSetup, MARIADB, administer, mysql},
+        operations::{spelled, wait_for_value},
+        rig::{EngineSetup, MARIADB, administer, cluster, mysql},
     },
 };
 use sempre_model::Condition;
@@ -22,7 +22,7 @@ fn mysql_outside_replica_is_stopped_only_if_it_acknowledges() {
 }
 
 fn outside_replica(make: &EngineSetup) {
-    let cluster = patient(make, &["a", "b"]);
+    let cluster = cluster(make, &["a", "b"]);
     cluster.until_protected_by(1);
     administer(
         &cluster,

@@ -4,8 +4,8 @@ use super::fail_over;
 use crate::{
     common::cluster::{Cluster, Spec, data},
     mariadb::{
-        operations::{LockHolder, count_events, patient, wait_for_event, wait_for_value},
-        rig::{EngineSetup, MARIADB, administer, cluster_of, mysql},
+        operations::{LockHolder, count_events, wait_for_event, wait_for_value},
+        rig::{EngineSetup, MARIADB, administer, cluster, cluster_of, mysql},
     },
 };
 use sempre_model::Condition;
@@ -23,7 +23,7 @@ fn mysql_unlogged_tables_abort_a_switchover_and_prevent_a_clone() {
 }
 
 fn unlogged_tables(make: &EngineSetup) {
-    let mut cluster = patient(make, &["a", "b", "c"]);
+    let mut cluster = cluster(make, &["a", "b", "c"]);
     cluster.until_protected_by(2);
     administer(
         &cluster,
@@ -60,7 +60,7 @@ fn mysql_unlogged_load_into_an_empty_table_is_named() {
 }
 
 fn unlogged_load(make: &EngineSetup) {
-    let cluster = patient(make, &["a", "b"]);
+    let cluster = cluster(make, &["a", "b"]);
     // Replication can leave a queue empty on one side, so that table is not named.
     administer(
         &cluster,
@@ -92,7 +92,7 @@ fn unlogged_load(make: &EngineSetup) {
 #[test]
 #[ignore = "needs MySQL"]
 fn mysql_clone_waits_until_myisam_tables_are_converted() {
-    let mut cluster = patient(&mysql(), &["a"]);
+    let mut cluster = cluster(&mysql(), &["a"]);
     administer(
         &cluster,
         "a",
@@ -107,13 +107,13 @@ fn mysql_clone_waits_until_myisam_tables_are_converted() {
 
 #[test]
 fn mariadb_unlogged_row_is_saved_before_a_clone() {
-    unlogged_row(&patient(&MARIADB, &["a", "b", "c"]), "sql_log_bin");
+    unlogged_row(&cluster(&MARIADB, &["a", "b", "c"]), "sql_log_bin");
 }
 
 #[test]
 #[ignore = "needs MySQL"]
 fn mysql_unlogged_row_is_saved_before_a_clone() {
-    unlogged_row(&patient(&mysql(), &["a", "b", "c"]), "sql_log_bin");
+    unlogged_row(&cluster(&mysql(), &["a", "b", "c"]), "sql_log_bin");
 }
 
 #[test]
@@ -141,7 +141,7 @@ fn unlogged_row(cluster: &Cluster, logging: &str) {
 
 #[test]
 fn mariadb_memory_table_causes_no_endless_clones() {
-    let cluster = patient(&MARIADB, &["a", "b"]);
+    let cluster = cluster(&MARIADB, &["a", "b"]);
     let sql = "CREATE TABLE t.m (n INT) ENGINE = MEMORY; INSERT INTO t.m VALUES (0)";
     administer(&cluster, "a", sql);
     wait_for_value(&cluster, "b", "SELECT n FROM t.m", "0");
