@@ -67,6 +67,7 @@ use sempre_model::{
     cluster_state::{Cause, JoinToken as TokenRecord, Switchover},
     command::Change,
     drain::Patience,
+    host_port,
     restart::ScheduledRestart,
 };
 use sempre_net::{Identity, JoinToken};
@@ -255,7 +256,7 @@ impl Service {
         let addresses = record
             .members
             .values()
-            .flat_map(|m| m.paths.iter().map(|p| address(&p.host, m.ports.peer)))
+            .flat_map(|m| m.paths.iter().map(|p| host_port::join(&p.host, m.ports.peer)))
             .collect();
         let fingerprint = sempre_net::fingerprint_of_pem(&record.trusted_cas())
             .map_err(|e| codes::INTERNAL.error("no token was created", e.to_string()))?;
@@ -276,10 +277,6 @@ impl Service {
             ..Done::default()
         })
     }
-}
-
-fn address(host: &str, port: u16) -> String {
-    if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
 }
 
 #[async_trait]

@@ -15,7 +15,7 @@ use http_body_util::{BodyExt, Full, Limited};
 use hyper::client::conn::http1::SendRequest;
 use hyper_util::rt::TokioIo;
 use rustls::{ClientConfig, pki_types::ServerName};
-use sempre_model::cluster_state::HistoryEntry;
+use sempre_model::{cluster_state::HistoryEntry, host_port};
 use serde::{Deserialize, de::DeserializeOwned};
 use serde_json::Value;
 use std::{io, sync::Arc, time::Duration};
@@ -402,9 +402,8 @@ impl Client {
         let Some(tls) = &self.tls else {
             return Err("no CA is known with which to verify its certificate".into());
         };
-        let host = authority.rsplit_once(':').map_or(authority, |(host, _)| host);
-        let host = host.trim_start_matches('[').trim_end_matches(']').to_owned();
-        let name = ServerName::try_from(host).map_err(|error| error.to_string())?;
+        let host = host_port::split(authority, None).map_or(authority, |(host, _)| host);
+        let name = ServerName::try_from(host.to_owned()).map_err(|error| error.to_string())?;
         let connecting = TlsConnector::from(tls.clone()).connect(name, stream);
         match tokio::time::timeout(CONNECT_TIME, connecting).await {
             Ok(connected) => connected.map_err(|error| match error.kind() {

@@ -10,7 +10,7 @@ use sempre_member::{
     config::{ConfigError, RestTls},
     member_dir::MemberDir,
 };
-use sempre_model::Member;
+use sempre_model::{Member, host_port};
 use sempre_net::{CA_FILE, https_client};
 use serde::Serialize;
 use std::{
@@ -152,7 +152,7 @@ pub fn client_of(config: &Config) -> Result<Client, ClientError> {
                 .map_err(|error| ClientError::Untrusted(error.to_string()))?
                 .with_root_certificates(rustls::RootCertStore::empty())
                 .with_no_client_auth();
-            let own = format!("http://{}", authority(&loopback(config), config.ports.rest));
+            let own = format!("http://{}", host_port::join(&loopback(config), config.ports.rest));
             return Ok(Client::new([own], named)?.with_tls(Arc::new(tls)));
         }
         trust => trust?,
@@ -232,7 +232,7 @@ fn trust(
 /// `listen_addresses`. The member's own certificate names loopback, and the administrator's need not.
 pub fn own_rest(config: &Config) -> Vec<String> {
     match config.is_behind_nat() && config.rest.cert_file.is_none() {
-        true => vec![authority(&loopback(config), config.ports.rest)],
+        true => vec![host_port::join(&loopback(config), config.ports.rest)],
         false => rest(&config.member(0)),
     }
 }
@@ -249,12 +249,7 @@ pub fn rest_from_here(global: &GlobalOptions, member: &sempre_api::status::Membe
 /// The REST addresses of a member.
 pub fn rest(member: &Member) -> Vec<String> {
     let port = member.ports.rest;
-    member.paths.iter().map(|path| authority(&path.host, port)).collect()
-}
-
-/// `host:port`, an IPv6 address in brackets.
-pub fn authority(host: &str, port: u16) -> String {
-    if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
+    member.paths.iter().map(|path| host_port::join(&path.host, port)).collect()
 }
 
 /// Runs a short-lived command on the current thread.

@@ -24,7 +24,10 @@ use sempre_model::{
     restart::{RestartConditions, ScheduledRestart},
     webhook::Url,
 };
-use std::time::Duration;
+use std::{
+    io::{self, IsTerminal},
+    time::Duration,
+};
 
 /// How long `sempre restart` and `sempre reinit` wait without progress.
 const RESTART_TIMEOUT: Duration = Duration::from_secs(90);
@@ -125,12 +128,19 @@ pub fn say(global: &GlobalOptions, done: &Done) {
     global.print_line(done, &done.message);
 }
 
+/// A person ends the input with Enter, and a program by closing it.
+fn first_input_line() -> io::Result<String> {
+    match io::stdin().is_terminal() {
+        true => io::stdin().lines().next().unwrap_or(Ok(String::new())),
+        false => Ok(sempre_fs_util::read_standard_input()?.lines().take(1).collect()),
+    }
+}
+
 fn webhook(task: WebhookTask) -> Result<WebhookRequest, Fail> {
     Ok(match task {
         WebhookTask::Add { name, mut url } => {
             if url == "-" {
-                url.clear();
-                std::io::stdin().read_line(&mut url).map_err(|error| {
+                url = first_input_line().map_err(|error| {
                     Fail::usage("the URL cannot be read from standard input", error.to_string(), "")
                 })?;
             }

@@ -16,7 +16,7 @@ use sempre_api::{
     units::show_ms,
 };
 use sempre_engine::applications::{Applications, DrillSession};
-use sempre_model::MemberId;
+use sempre_model::{MemberId, host_port};
 use serde::Serialize;
 use std::{
     collections::BTreeSet,
@@ -155,7 +155,7 @@ fn address(global: &GlobalOptions, how: &FailoverArgs) -> Result<SocketAddr, Fai
         Some(text) => text.clone(),
         None => global
             .read_config()
-            .map(|it| connect::authority(&it.local_addresses()[0], it.ports.read_write))?,
+            .map(|it| host_port::join(&it.local_addresses()[0], it.ports.read_write))?,
     };
     text.to_socket_addrs().into_iter().flatten().next().ok_or_else(|| {
         Fail::usage(NOT_STARTED, format!("`{text}` is not a known HOST:PORT"), "Correct --through.")

@@ -6,8 +6,9 @@ use super::{
     commands::{Programs, Suggestion},
     plan::{Plan, Site},
 };
-use crate::{connect, terminal};
+use crate::terminal;
 use sempre_api::{Client, Status, render};
+use sempre_model::host_port;
 use serde_json::{Value, json};
 
 /// The JSON line for scripts.
@@ -36,7 +37,7 @@ async fn members(site: Site<'_>, agents: &Agents) -> Vec<Value> {
     let mut members = Vec::new();
     for member in site.members {
         let config = &member.config;
-        let rest = connect::authority(&config.addresses[0], config.ports.rest);
+        let rest = host_port::join(&config.addresses[0], config.ports.rest);
         members.push(json!({
             "name": config.name,
             "data_dir": config.dir.join("data"),
@@ -52,7 +53,7 @@ async fn members(site: Site<'_>, agents: &Agents) -> Vec<Value> {
 /// The web console of the last member, which stays up when a user crashes the first primary.
 fn console_url(site: Site<'_>) -> String {
     let config = &site.members[site.members.len() - 1].config;
-    format!("http://{}/ui", connect::authority(&config.addresses[0], config.ports.rest))
+    format!("http://{}/ui", host_port::join(&config.addresses[0], config.ports.rest))
 }
 
 async fn guard_pid(rest: &str) -> Option<u32> {

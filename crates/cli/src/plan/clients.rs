@@ -1,10 +1,10 @@
 //! Directs database clients to a cluster, or to its copy in a test.
 
 use super::child::options;
-use crate::{connect::authority, engines};
+use crate::engines;
 use sempre_engine::tools::{Endpoint, Query, QueryClient};
 use sempre_member::MemberDir;
-use sempre_model::Engine;
+use sempre_model::{Engine, host_port};
 use sempre_plan::Failure;
 use serde::{Deserialize, Serialize};
 use std::{
@@ -42,7 +42,7 @@ impl Database {
     }
 
     pub fn address(&self) -> String {
-        authority(&self.host, self.port)
+        host_port::join(&self.host, self.port)
     }
 
     /// Sets the environment in which a command's clients connect here.
@@ -132,6 +132,6 @@ pub fn is_cluster_address(file: &Path, address: &str) -> bool {
             ["localhost", "127.0.0.1", "::1"].into_iter().filter(|_| member.name == config.name);
         let ports = [member.ports.database, member.ports.read_write, member.ports.read_only];
         let mut hosts = member.paths.iter().map(|path| path.host.as_str()).chain(local);
-        hosts.any(|host| ports.iter().any(|port| authority(host, *port) == address))
+        hosts.any(|host| ports.iter().any(|port| host_port::join(host, *port) == address))
     })
 }

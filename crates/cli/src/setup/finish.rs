@@ -19,6 +19,7 @@ use sempre_api::{
     status::{MemberRole, MemberState},
 };
 use sempre_member::{Config, MemberDir, config::RestTls};
+use sempre_model::host_port;
 use std::time::Duration;
 
 /// How long the member may make no progress.
@@ -128,7 +129,7 @@ pub async fn run(
 
 fn console_url(config: &Config) -> String {
     let scheme = if config.rest.tls == RestTls::Off { "http" } else { "https" };
-    format!("{scheme}://{}/ui", connect::authority(&config.addresses[0], config.ports.rest))
+    format!("{scheme}://{}/ui", host_port::join(&config.addresses[0], config.ports.rest))
 }
 
 /// It goes to standard error, because scripts take the last line of the output.

@@ -14,7 +14,7 @@ use nix::unistd::{Uid, User};
 use sempre_api::{Client, codes};
 use sempre_engine::applications::ExistingServer;
 use sempre_member::{Config, MemberDir, config::OWN_USER};
-use sempre_model::{Engine, MemberKind};
+use sempre_model::{Engine, MemberKind, host_port};
 use sempre_net::JoinToken;
 use std::path::{Path, PathBuf};
 use toml::{Table, Value};
@@ -252,8 +252,7 @@ fn basics(how: &mut SetupArgs, token: Option<&JoinToken>) -> Result<Table, Fail>
 
 /// The engine and the major version of a token's cluster, if a member has this member's REST port.
 fn cluster_of(token: &JoinToken, config: &Config) -> Option<(Engine, Option<u32>)> {
-    let urls =
-        token.hosts().into_iter().map(|(host, _)| connect::authority(&host, config.ports.rest));
+    let urls = token.hosts().into_iter().map(|(host, _)| host_port::join(&host, config.ports.rest));
     let health = connect::block_on(async { Ok(Client::new(urls, None)?.health().await?) }).ok()?;
     let major = health["server_version"].as_u64().and_then(|it| (it / 10_000).try_into().ok());
     Some((serde_json::from_value(health["sempre"]["engine"].clone()).ok()?, major))

@@ -13,9 +13,10 @@ use crate::{
 use sempre_api::{
     Action, Client, Details, access::secrets::MASK, render::clean, webhook::WebhookRequest,
 };
+use sempre_fs_util::{read_input, read_standard_input};
 use sempre_model::webhook::Url;
 use serde_json::json;
-use std::{io::Read, path::Path};
+use std::path::Path;
 
 const CREATE: &str = "`sempre config export` writes a file to begin with.";
 
@@ -76,17 +77,10 @@ pub async fn apply(
 }
 
 fn read_file(path: &Path) -> Result<String, Fail> {
-    let unreadable =
-        |why: String| Fail::usage(format!("{} cannot be read", path.display()), why, CREATE);
-    if path != Path::new("-") {
-        return sempre_fs_util::read_input(path).map_err(|error| unreadable(error.to_string()));
-    }
-    let mut input = std::io::stdin().take(sempre_fs_util::INPUT_MAX_BYTES + 1);
-    let text = std::io::read_to_string(&mut input).map_err(|it| unreadable(it.to_string()))?;
-    match input.limit() {
-        0 => Err(unreadable("the input is larger than the limit of 1 MiB".into())),
-        _ => Ok(text.trim_start_matches('\u{feff}').to_owned()),
-    }
+    let text = if path == Path::new("-") { read_standard_input() } else { read_input(path) };
+    text.map_err(|why| {
+        Fail::usage(format!("{} cannot be read", path.display()), why.to_string(), CREATE)
+    })
 }
 
 async fn webhook_names(client: &Client) -> Result<Vec<String>, Fail> {

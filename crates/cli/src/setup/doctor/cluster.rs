@@ -1,14 +1,14 @@
 //! The checks that involve the other members.
 
 use super::{Level, Report};
-use crate::connect::{self, authority};
+use crate::connect;
 use sempre_api::{
     Client, Status,
     status::DIFFERENT_VERSIONS,
     units::{show_ms, show_time_short},
 };
 use sempre_member::{Config, MemberDir, clock};
-use sempre_model::{Condition, FeatureLevel, MemberKind};
+use sempre_model::{Condition, FeatureLevel, MemberKind, host_port};
 use sempre_net::JoinToken;
 use std::{collections::BTreeSet, time::Duration};
 use tokio::{net::TcpStream, time::timeout};
@@ -64,7 +64,8 @@ impl View {
                     (format!("the {key} port of {}", member.name), path.host.clone(), *port)
                 }));
             }
-            let hosts = member.paths.iter().map(|path| authority(&path.host, member.ports.rest));
+            let hosts =
+                member.paths.iter().map(|path| host_port::join(&path.host, member.ports.rest));
             rest.push(hosts.collect());
         }
         reach(targets, report).await;
@@ -80,7 +81,8 @@ impl View {
         let target = |(host, port): &(String, u16)| ("a peer port".into(), host.clone(), *port);
         reach(hosts.iter().map(target).collect(), report).await;
         // A token has no REST ports. Members usually have the same ones.
-        let rest = hosts.iter().map(|(host, _)| vec![authority(host, config.ports.rest)]).collect();
+        let rest =
+            hosts.iter().map(|(host, _)| vec![host_port::join(host, config.ports.rest)]).collect();
         let Ok(client) = Client::new([""; 0], None) else { return Self::default() };
         let status = clocks(&client, rest, report).await;
         if status.is_none() {
@@ -104,7 +106,7 @@ async fn reach(targets: Vec<(String, String, u16)>, report: &mut Report) {
             Ok(Ok(Err(error))) => error.to_string(),
             _ => "the connection timed out".into(),
         };
-        let what = format!("{name}, {}, is unreachable: {why}", authority(host, *port));
+        let what = format!("{name}, {}, is unreachable: {why}", host_port::join(host, *port));
         report.problem("peers", what, "start that member, or check the network and the firewall");
     }
     match targets.len() {

@@ -1,13 +1,13 @@
 //! The checks of the local machine.
 
 use super::{Level, Report};
-use crate::{connect::authority, engines};
+use crate::engines;
 use nix::unistd::{AccessFlags, User, access};
 use sempre_agent::daemon::listen;
 use sempre_api::{ActionError, units::show_bytes};
 use sempre_engine::disk;
 use sempre_member::{Config, MemberDir};
-use sempre_model::{Engine, MemberKind};
+use sempre_model::{Engine, MemberKind, host_port};
 use std::{
     fs,
     io::ErrorKind,
@@ -120,7 +120,7 @@ pub fn ports(config: &Config, engine: Engine, agent_runs: bool, report: &mut Rep
         }
         for &(key, port) in &keys {
             address.set_port(port);
-            let shown = format!("{} (`{key}`)", authority(&address.ip().to_string(), port));
+            let shown = format!("{} (`{key}`)", host_port::join(&address.ip().to_string(), port));
             if agent_runs {
                 if let Err(error) = TcpStream::connect_timeout(&address, LOCAL_TIMEOUT) {
                     let fix = "restart the agent if the config file has changed";
