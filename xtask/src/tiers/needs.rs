@@ -24,7 +24,7 @@ pub struct Need {
 }
 
 /// The variables by which tests find programs, with the places where the scripts install them.
-const LOCATIONS: [(&str, &str); 17] = [
+const LOCATIONS: [(&str, &str); 16] = [
     ("SEMPRE_NDB_BIN", "/var/tmp/sempre-ndb/bin"),
     ("SEMPRE_MYSQLD", "/var/tmp/sempre-mysql/usr/sbin/mysqld"),
     ("SEMPRE_MARIADB", "/var/tmp/sempre-mariadb-newest/usr/bin/mariadb"),
@@ -39,9 +39,8 @@ const LOCATIONS: [(&str, &str); 17] = [
     ("SEMPRE_PROMETHEUS_BIN", "/var/tmp/sempre-prometheus/usr/bin"),
     ("SEMPRE_CONTAINER", "/var/tmp/sempre-container"),
     ("SEMPRE_ANSIBLE", "/var/tmp/sempre-ansible"),
-    ("SEMPRE_RELEASE_0_1_0", "/var/tmp/sempre-released-55e73b8/sempre"),
-    ("SEMPRE_RELEASE_0_2_0", "/var/tmp/sempre-released-f1aa77d5/sempre"),
     ("SEMPRE_RELEASE_0_3_0", "/var/tmp/sempre-released-ce985631/sempre"),
+    ("SEMPRE_RELEASE_0_4_0", "/var/tmp/sempre-released-d69220ca/sempre"),
 ];
 
 const fn need(name: &'static str, probe: &'static str, remedy: &'static str) -> Need {
@@ -84,8 +83,12 @@ const IO_URING: Need =
 
 pub const POSTGRESQL_14: Need = need("PostgreSQL 14", POSTGRES_VERSION, "scripts/postgresql.sh 14")
     .selects("SEMPRE_PG_BIN", "/var/tmp/sempre-postgresql-14/bin");
+const POSTGRESQL_15: Need = need("PostgreSQL 15", POSTGRES_VERSION, "scripts/postgresql.sh 15")
+    .selects("SEMPRE_PG_BIN", "/var/tmp/sempre-postgresql-15/bin");
 const POSTGRESQL_16: Need = need("PostgreSQL 16", POSTGRES_VERSION, "scripts/postgresql.sh 16")
     .selects("SEMPRE_PG_BIN", "/var/tmp/sempre-postgresql-16/bin");
+const POSTGRESQL_17: Need = need("PostgreSQL 17", POSTGRES_VERSION, "scripts/postgresql.sh 17")
+    .selects("SEMPRE_PG_BIN", "/var/tmp/sempre-postgresql-17/bin");
 pub const POSTGRESQL_18: Need = need("PostgreSQL 18", POSTGRES_VERSION, "scripts/postgresql.sh 18")
     .selects("SEMPRE_PG_BIN", "/var/tmp/sempre-postgresql-18/bin");
 pub const POSTGRESQL_19: Need = need("PostgreSQL 19", POSTGRES_VERSION, "scripts/postgresql.sh 19")
@@ -99,12 +102,10 @@ pub const MONGODB_7_0: Need = need("MongoDB 7.0", MONGODB_VERSION, "scripts/mong
 pub const MONGODB_8_3: Need = need("MongoDB 8.3", MONGODB_VERSION, "scripts/mongodb.sh 8.3")
     .selects("SEMPRE_MONGODB_BIN", "/var/tmp/sempre-mongodb-8.3/bin");
 
-const RELEASE_0_1_0: Need =
-    need("release 0.1.0", r#""$SEMPRE_RELEASE_0_1_0" --version"#, "scripts/released.sh 55e73b8");
-const RELEASE_0_2_0: Need =
-    need("release 0.2.0", r#""$SEMPRE_RELEASE_0_2_0" --version"#, "scripts/released.sh f1aa77d5");
 const RELEASE_0_3_0: Need =
     need("release 0.3.0", r#""$SEMPRE_RELEASE_0_3_0" --version"#, "scripts/released.sh ce985631");
+const RELEASE_0_4_0: Need =
+    need("release 0.4.0", r#""$SEMPRE_RELEASE_0_4_0" --version"#, "scripts/released.sh d69220ca");
 /// The tests with this requirement take longer than a run of CI may.
 pub const EMULATED_DEBIAN: Need = need(
     "an emulated Debian",
@@ -112,7 +113,7 @@ pub const EMULATED_DEBIAN: Need = need(
     "scripts/setup.sh --full && scripts/qemu.sh && scripts/guest.sh",
 );
 /// The requirements that are built from source, which takes many minutes for each.
-pub const COMPILED: [&Need; 4] = [&NDB, &RELEASE_0_1_0, &RELEASE_0_2_0, &RELEASE_0_3_0];
+pub const COMPILED: [&Need; 3] = [&NDB, &RELEASE_0_3_0, &RELEASE_0_4_0];
 
 /// The requirements that a test can state by name.
 const OF_TESTS: &[Need] = &[
@@ -164,9 +165,8 @@ const OF_TESTS: &[Need] = &[
         "/var/tmp/sempre-mysql-8.4/bin/mysqld --no-defaults --version",
         "scripts/mysql.sh 8.4",
     ),
-    RELEASE_0_1_0,
-    RELEASE_0_2_0,
     RELEASE_0_3_0,
+    RELEASE_0_4_0,
 ];
 
 impl Need {
@@ -257,6 +257,9 @@ pub fn parse(reason: &str, postgres_major: Option<u32>) -> Result<Option<Vec<&'s
             ("PostgreSQL 16 or earlier", Some(..=16)) | ("PostgreSQL 17 or later", Some(17..)) => {}
             ("PostgreSQL 16 or earlier", _) => needs.push(&POSTGRESQL_16),
             ("PostgreSQL 17 or later", _) => needs.push(&POSTGRESQL_18),
+            ("PostgreSQL 15", Some(15)) | ("PostgreSQL 17", Some(17)) => {}
+            ("PostgreSQL 15", _) => needs.push(&POSTGRESQL_15),
+            ("PostgreSQL 17", _) => needs.push(&POSTGRESQL_17),
             ("MongoDB", _) => needs.extend([&MONGODB, &DRIVERS]),
             _ => needs.push(OF_TESTS.iter().find(|need| need.name == name).with_context(|| {
                 format!(

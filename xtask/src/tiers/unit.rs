@@ -98,15 +98,18 @@ impl FromStr for Shard {
 }
 
 impl Shard {
-    /// With a multiple of [`COMPILED`] parts, each part needs at most one of those programs.
+    /// If the number of parts is a power of two, and not below the length of [`COMPILED`], each part
+    /// needs at most one of those programs. A unit that needs two of them is in no part.
     fn contains(self, unit: &Unit) -> bool {
         let [a, b, c, d, ..] = *blake3::hash(unit.name.as_bytes()).as_bytes();
         let hash = u64::from(u32::from_le_bytes([a, b, c, d]));
-        let key = match (0..).zip(COMPILED).find(|(_, need)| unit.needs.contains(need)) {
-            Some((index, _)) => hash * COMPILED.len() as u64 + index,
+        let mut compiled = (0..).zip(COMPILED).filter(|(_, need)| unit.needs.contains(need));
+        let key = match compiled.next() {
+            Some((index, _)) => hash * COMPILED.len().next_power_of_two() as u64 + index,
             None => hash,
         };
         key % u64::from(self.count) + 1 == u64::from(self.number)
+            && compiled.next().is_none()
             && !unit.needs.contains(&&super::needs::EMULATED_DEBIAN)
     }
 }
@@ -166,7 +169,8 @@ pub mod tests {
 
     #[test]
     fn shard_of_ci_needs_at_most_one_compiled_program() {
-        let units = units_of_all_requirements();
+        let mut units = units_of_all_requirements();
+        units.push(unit("area::test_of_two_programs").needs(&COMPILED[..2]));
         for number in 1..=32 {
             let selected = units.iter().filter(|unit| Shard { number, count: 32 }.contains(unit));
             let needs = selected.flat_map(|unit| &unit.needs).map(|need| need.name);

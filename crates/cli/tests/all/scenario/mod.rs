@@ -62,7 +62,7 @@ fn packs(cluster: &Cluster) -> BTreeSet<String> {
 }
 
 /// Waits until all members have these rows, and the repository has the primary's log.
-fn until_replicated_and_archived(database: &Database, cluster: &Cluster, expected: &Rows) {
+pub fn until_replicated_and_archived(database: &Database, cluster: &Cluster, expected: &Rows) {
     cluster.until_healthy();
     for member in MEMBERS {
         until(&format!("{member} has the rows of the primary"), || {
@@ -73,7 +73,7 @@ fn until_replicated_and_archived(database: &Database, cluster: &Cluster, expecte
 }
 
 /// The rows of a new cluster that is restored from the repository of `cluster`.
-fn restored_rows(database: &Database, cluster: &Cluster, target: &[&str]) -> Rows {
+pub fn restored_rows(database: &Database, cluster: &Cluster, target: &[&str]) -> Rows {
     let copy = restored_cluster(cluster, target);
     until("the copy accepts clients", || database.rows(&copy, "r").ok())
 }

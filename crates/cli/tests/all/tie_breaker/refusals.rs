@@ -1,14 +1,7 @@
 //! Stores and clusters that cannot have a tie-breaker.
 
 use super::{SET, two_members};
-use crate::{
-    common::{
-        bucket::Bucket,
-        cluster::{Cluster, data},
-        run,
-    },
-    upgrade::released::{CURRENT_LEVEL, POLICY, V0_2_0, upgrade, wait_for_level},
-};
+use crate::common::run;
 use sempre_test_support::s3::Behaviour;
 use std::time::Duration;
 
@@ -51,21 +44,5 @@ fn demo_refuses_three_members_and_engines_with_their_own_votes() {
         let (code, _, error) =
             run(&Vec::from_iter(["demo", "--tie-breaker"].into_iter().chain(options.split(' '))));
         assert!(code == 2 && error.contains(why), "{error}");
-    }
-}
-
-#[test]
-#[ignore = "needs release 0.2.0"]
-fn older_member_is_named_until_it_is_upgraded() {
-    let mut cluster = Cluster::start(V0_2_0.members([data("a"), data("b")]), &POLICY);
-    upgrade(&mut cluster, "a");
-    let _bucket = Bucket::init(&cluster);
-    cluster.refused(&SET, "Upgrade and start sempre on: b");
-    upgrade(&mut cluster, "b");
-    wait_for_level(&cluster, CURRENT_LEVEL);
-    cluster.ok(&SET);
-    for member in ["a", "b"] {
-        upgrade(&mut cluster, member);
-        super::until_paired(&cluster);
     }
 }

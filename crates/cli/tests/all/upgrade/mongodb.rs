@@ -1,25 +1,15 @@
-//! The rolling upgrade of a MongoDB replica set.
+//! The clients of a MongoDB replica set during its rolling upgrade.
 
 use crate::{
     common::cluster::data,
     mongodb::rig::{self, Load, READ_WRITE, until_loads_progress, uri},
-    upgrade::released::{Release, V0_2_0, V0_3_0, upgrade},
+    upgrade::released::{PROGRAM_0_4_0, upgrade},
 };
 
 #[test]
-#[ignore = "needs release 0.2.0 and MongoDB"]
-fn upgrade_from_0_2_0_with_mixed_failover_causes_no_client_error() {
-    upgrade_with_mixed_failover(V0_2_0);
-}
-
-#[test]
-#[ignore = "needs release 0.3.0 and MongoDB"]
-fn upgrade_from_0_3_0_with_mixed_failover_causes_no_client_error() {
-    upgrade_with_mixed_failover(V0_3_0);
-}
-
-fn upgrade_with_mixed_failover(release: Release) {
-    let mut cluster = rig::start(release.members(["m1", "m2", "m3"].map(data)));
+#[ignore = "needs release 0.4.0 and MongoDB"]
+fn upgrade_with_mixed_failover_causes_no_client_error() {
+    let mut cluster = rig::start(PROGRAM_0_4_0.members(["m1", "m2", "m3"].map(data)));
     let old_primary = cluster.until_primary();
     let [first, second] = &rig::standbys(&cluster)[..] else { panic!("two standbys") };
 

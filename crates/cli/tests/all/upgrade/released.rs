@@ -5,33 +5,36 @@ use sempre_model::FeatureLevel;
 use serde_json::Value;
 use std::path::PathBuf;
 
-/// The lease must outlast the restart of an agent on a busy machine.
-pub const POLICY: [&str; 2] = ["lease_ttl_ms=8s", "detect_ms=2s"];
-
 /// The feature level of the binary under test.
 pub const CURRENT_LEVEL: u16 = FeatureLevel::SUPPORTED.0;
 
-/// A released version. The binary of 0.2.0 reports the version 0.1.0.
+/// A released version that has fixtures.
 #[derive(Clone, Copy)]
 pub struct Release {
     pub commit: &'static str,
     /// The highest feature level that it supports.
     pub level: u16,
+}
+
+pub const V0_1_0: Release = Release { commit: "55e73b8", level: 1 };
+pub const V0_2_0: Release = Release { commit: "f1aa77d5", level: 2 };
+pub const V0_3_0: Release = Release { commit: "ce985631", level: 3 };
+pub const V0_4_0: Release = Release { commit: "c1b24fc4", level: 4 };
+
+/// The binary of a release, which `scripts/released.sh` builds.
+#[derive(Clone, Copy)]
+pub struct Program {
+    pub commit: &'static str,
     variable: &'static str,
 }
 
-pub const V0_1_0: Release =
-    Release { commit: "55e73b8", level: 1, variable: "SEMPRE_RELEASE_0_1_0" };
-pub const V0_2_0: Release =
-    Release { commit: "f1aa77d5", level: 2, variable: "SEMPRE_RELEASE_0_2_0" };
-pub const V0_3_0: Release =
-    Release { commit: "ce985631", level: 3, variable: "SEMPRE_RELEASE_0_3_0" };
-pub const V0_4_0: Release =
-    Release { commit: "c1b24fc4", level: 4, variable: "SEMPRE_RELEASE_0_4_0" };
+/// The newest release that cannot be in one cluster with the binary under test.
+pub const PROGRAM_0_3_0: Program = Program { commit: "ce985631", variable: "SEMPRE_RELEASE_0_3_0" };
+pub const PROGRAM_0_4_0: Program = Program { commit: "d69220ca", variable: "SEMPRE_RELEASE_0_4_0" };
 
-impl Release {
+impl Program {
     pub fn binary(self) -> PathBuf {
-        let Self { commit, variable, .. } = self;
+        let Self { commit, variable } = self;
         let path = std::env::var(variable)
             .unwrap_or_else(|_| format!("/var/tmp/sempre-released-{commit}/sempre"));
         std::fs::canonicalize(&path)
@@ -68,12 +71,12 @@ pub fn upgrade(cluster: &mut Cluster, name: &str) {
 pub fn replace_binary(
     cluster: &mut Cluster,
     name: &str,
-    release: Option<Release>,
+    program: Option<Program>,
     wait: fn(&Cluster) -> Value,
 ) {
     let database = database_pid(cluster, name);
     cluster.stop_agent(name);
-    cluster.member_mut(name).spec.binary = release.map(Release::binary);
+    cluster.member_mut(name).spec.binary = program.map(Program::binary);
     cluster.run(name);
     database_pid(cluster, name);
     wait(cluster);

@@ -6,7 +6,7 @@ use crate::{
         text,
         writer::Writer,
     },
-    upgrade::released::{Release, V0_1_0, V0_2_0, V0_3_0},
+    upgrade::released::PROGRAM_0_4_0,
 };
 use serde_json::Value;
 use std::{
@@ -32,25 +32,9 @@ fn back_up_and_crash(cluster: &mut Cluster, first_row: i64) -> (Value, Vec<i64>)
 }
 
 #[test]
-#[ignore = "needs release 0.1.0"]
-fn repository_of_0_1_0_restores_and_takes_incremental_backups() {
-    restore_and_back_up(V0_1_0);
-}
-
-#[test]
-#[ignore = "needs release 0.2.0"]
-fn repository_of_0_2_0_restores_and_takes_incremental_backups() {
-    restore_and_back_up(V0_2_0);
-}
-
-#[test]
-#[ignore = "needs release 0.3.0"]
-fn repository_of_0_3_0_restores_and_takes_incremental_backups() {
-    restore_and_back_up(V0_3_0);
-}
-
-fn restore_and_back_up(release: Release) {
-    let mut cluster = single_member(release.member(data("m1")));
+#[ignore = "needs release 0.4.0"]
+fn repository_of_0_4_0_restores_and_takes_incremental_backups() {
+    let mut cluster = single_member(PROGRAM_0_4_0.member(data("m1")));
     let shared = cluster.folder.path().join("shared");
     let path = |name: &str| shared.join(name).display().to_string();
     for directory in [&shared, &shared.join("repository")] {
@@ -81,19 +65,9 @@ fn restore_and_back_up(release: Release) {
 }
 
 #[test]
-#[ignore = "needs release 0.2.0"]
-fn release_0_2_0_rotates_and_restores_the_file_backups_of_a_newer_member() {
-    rotate_and_restore_newer_file_backups(V0_2_0);
-}
-
-#[test]
-#[ignore = "needs release 0.3.0"]
-fn release_0_3_0_rotates_and_restores_the_file_backups_of_a_newer_member() {
-    rotate_and_restore_newer_file_backups(V0_3_0);
-}
-
-fn rotate_and_restore_newer_file_backups(release: Release) {
-    let cluster = Cluster::start(vec![release.member(data("m1")), data("m2")], &[]);
+#[ignore = "needs release 0.4.0"]
+fn release_0_4_0_rotates_and_restores_the_file_backups_of_a_newer_member() {
+    let cluster = Cluster::start(vec![PROGRAM_0_4_0.member(data("m1")), data("m2")], &[]);
     let [repository, source, target] =
         ["repository", "source", "target"].map(|name| cluster.shared_dir(name));
     fs::write(source.join("file"), "content").unwrap();

@@ -3,26 +3,16 @@
 use crate::{
     common::cluster::{Cluster, data},
     upgrade::{
-        released::{POLICY, Release, V0_2_0, V0_3_0, replace_binary, upgrade},
+        released::{PROGRAM_0_4_0, replace_binary, upgrade},
         rolling::start_writer,
     },
 };
 
 #[test]
-#[ignore = "needs release 0.2.0"]
-fn upgrade_from_0_2_0_with_site_switchovers_between_versions_loses_no_row() {
-    upgrade_with_site_switchovers(V0_2_0);
-}
-
-#[test]
-#[ignore = "needs release 0.3.0"]
-fn upgrade_from_0_3_0_with_site_switchovers_between_versions_loses_no_row() {
-    upgrade_with_site_switchovers(V0_3_0);
-}
-
-fn upgrade_with_site_switchovers(release: Release) {
-    let mut east = Cluster::start(release.members(["a1", "a2"].map(data)), &POLICY);
-    let mut west = east.standby_site(release.members(["b1", "b2"].map(data)), &POLICY);
+#[ignore = "needs release 0.4.0"]
+fn upgrade_with_site_switchovers_between_versions_loses_no_row() {
+    let mut east = Cluster::start(PROGRAM_0_4_0.members(["a1", "a2"].map(data)), &[]);
+    let mut west = east.standby_site(PROGRAM_0_4_0.members(["b1", "b2"].map(data)), &[]);
     let writer = start_writer(&east);
     let switch_over = |from: &Cluster, to: &Cluster| {
         to.until_following();
