@@ -2,27 +2,16 @@
 
 use crate::{shell, topology};
 use anyhow::{Context, Result, ensure};
-use rustix::ioctl::{Opcode, Setter, ioctl, opcode};
+use sempre_test_support::file_system::{FileSystem, Frozen};
 use std::{
     fs::{self, File},
-    io::{BufRead, BufReader},
-    os::unix::{fs::MetadataExt, process::CommandExt},
     path::{Path, PathBuf},
-    process::{Child, Command, Stdio},
+    process::Command,
     sync::{Mutex, PoisonError},
 };
 
 /// The file that fills the free space.
 const BALLAST: &str = "ballast";
-/// `EXT4_IOC_SHUTDOWN`, and its flag that flushes neither the data nor the journal.
-const SHUTDOWN: Opcode = opcode::read::<u32>(b'X', 125);
-const WITHOUT_FLUSH: u32 = 2;
-/// Freezes the file system `$0` until the end of the input, which also comes when the lab is killed.
-const KEEPER: &str = r#"trap '' HUP INT PIPE TERM
-fsfreeze --freeze "$0" || exit
-echo frozen
-read -r line
-fsfreeze --unfreeze "$0""#;
 /// The delay of each sync on a slow disk.
 const SLOW_SYNC_MS: u32 = 200;
 /// The directory that lists the slow disks, next to their mount points.
@@ -45,8 +34,7 @@ pub fn build_slow_sync(root: &Path) -> Result<PathBuf> {
 pub struct Disk {
     mount: PathBuf,
     image: PathBuf,
-    /// The process that keeps the disk frozen.
-    keeper: Mutex<Option<Child>>,
+    frozen: Mutex<Option<Frozen>>,
     /// Keep the image on drop.
     pub keep: bool,
 }
@@ -54,7 +42,7 @@ pub struct Disk {
 impl Disk {
     /// Creates a sparse image of `bytes` and mounts it at the new directory `mount`.
     pub fn new(mount: &Path, bytes: u64) -> Result<Self> {
-        let image = mount.with_extension("ext4");
+        let image = image_of(mount);
         fs::create_dir_all(mount)?;
         File::create(&image)?.set_len(bytes)?;
         // Without reserved blocks, a filled disk leaves the database no space.
@@ -62,7 +50,7 @@ impl Disk {
         mount_image(&image, mount)?;
         // A member directory must be empty.
         fs::remove_dir(mount.join("lost+found"))?;
-        Ok(Self { mount: mount.to_owned(), image, keeper: Mutex::default(), keep: false })
+        Ok(Self { mount: mount.to_owned(), image, frozen: Mutex::default(), keep: false })
     }
 
     /// The mount point.
@@ -70,71 +58,35 @@ impl Disk {
         &self.mount
     }
 
+    fn open(&self) -> Result<FileSystem> {
+        Ok(FileSystem::of_image(&self.mount, &self.image)?)
+    }
+
     /// Fills all free space.
     pub fn fill(&self) -> Result<()> {
-        let ballast = File::create(self.mount.join(BALLAST))?;
-        let flags = rustix::fs::FallocateFlags::empty();
-        // Halves the size until not even one block is free.
-        let (mut at, mut piece) = (0, 1 << 28);
-        while piece >= 4096 {
-            match rustix::fs::fallocate(&ballast, flags, at, piece) {
-                Ok(()) => at += piece,
-                Err(rustix::io::Errno::NOSPC) => piece /= 2,
-                Err(error) => return Err(error).context("could not fill the disk"),
-            }
-        }
-        Ok(())
+        self.open()?.fill(BALLAST).context("could not fill the disk")
     }
 
-    /// The number of the device. It fails if the disk is not mounted, because a fault acts on the
-    /// file system that contains the path, which must not be the machine's.
-    fn device(&self) -> Result<u64> {
-        let device = fs::metadata(&self.mount)?.dev();
-        ensure!(device != fs::metadata(&self.image)?.dev(), "the disk is not mounted");
-        Ok(device)
-    }
-
-    /// Blocks all writes until [`Disk::thaw`], or until this process ends. A blocked process cannot
-    /// even be killed.
+    /// Blocks all writes until [`Disk::thaw`], or until this process ends.
     pub fn freeze(&self) -> Result<()> {
-        self.device()?;
-        let mut command = Command::new("sh");
-        command.args(["-c", KEEPER]).arg(&self.mount).current_dir("/").process_group(0);
-        let mut keeper = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?;
-        let output = keeper.stdout.take();
-        *self.keeper.lock().unwrap_or_else(PoisonError::into_inner) = Some(keeper);
-        let mut line = String::new();
-        BufReader::new(output.context("no pipe")?).read_line(&mut line)?;
-        ensure!(!line.is_empty(), "could not freeze {}", self.mount.display());
+        let frozen = self.open()?.freeze().context("could not freeze the disk")?;
+        *self.frozen.lock().unwrap_or_else(PoisonError::into_inner) = Some(frozen);
         Ok(())
     }
 
     /// Lets writes continue, if they are blocked.
     pub fn thaw(&self) {
-        let keeper = self.keeper.lock().unwrap_or_else(PoisonError::into_inner).take();
-        if let Some(mut keeper) = keeper {
-            // The wait closes the keeper's input.
-            let _ = keeper.wait();
-        }
+        self.frozen.lock().unwrap_or_else(PoisonError::into_inner).take();
     }
 
     /// Reports an error to ext4, which refuses all writes until [`Disk::repair`].
     pub fn turn_read_only(&self) -> Result<()> {
-        let device = self.device()?;
-        let (major, minor) = (rustix::fs::major(device), rustix::fs::minor(device));
-        let block = fs::read_link(format!("/sys/dev/block/{major}:{minor}"))?;
-        let name = block.file_name().context("the device has no name")?;
-        let trigger = Path::new("/sys/fs/ext4").join(name).join("trigger_fs_error");
-        fs::write(trigger, "a fault of the lab").context("could not make the disk read-only")
+        self.open()?.report_error().context("could not make the disk read-only")
     }
 
     /// Drops what is not synced, and fails all reads and writes until [`Disk::repair`].
     pub fn shut_down(&self) -> Result<()> {
-        self.device()?;
-        let root = File::open(&self.mount)?;
-        // SAFETY: EXT4_IOC_SHUTDOWN reads one `u32`.
-        let done = unsafe { ioctl(&root, Setter::<SHUTDOWN, u32>::new(WITHOUT_FLUSH)) };
-        done.context("could not shut the disk down")
+        self.open()?.shut_down().context("could not shut the disk down")
     }
 
     /// Checks and mounts a failed file system again, as a boot would. No process may use it.
@@ -156,7 +108,7 @@ impl Disk {
 
     /// Begins or ends the delay of each sync, for processes with the library of [`build_slow_sync`].
     pub fn set_slow(&self, is_slow: bool) -> Result<()> {
-        let marker = self.mount.with_file_name(SLOW_MARKERS).join(self.device()?.to_string());
+        let marker = self.mount.with_file_name(SLOW_MARKERS).join(self.open()?.device()?.to_string());
         let changed = if is_slow { fs::write(marker, "") } else { fs::remove_file(marker) };
         changed.context("could not change the speed of the disk")
     }
@@ -182,6 +134,10 @@ impl Drop for Disk {
     }
 }
 
+fn image_of(mount: &Path) -> PathBuf {
+    mount.with_extension("ext4")
+}
+
 fn mount_image(image: &Path, mount: &Path) -> Result<()> {
     let mut command = Command::new("mount");
     command.args(["-o", "loop,errors=remount-ro"]).arg(image).arg(mount);
@@ -189,8 +145,10 @@ fn mount_image(image: &Path, mount: &Path) -> Result<()> {
 }
 
 fn unmount(mount: &Path) {
-    // The keeper may have been killed too. The command fails for a file system that is not frozen.
-    let _ = shell::run(Command::new("fsfreeze").arg("--unfreeze").arg(mount));
+    // The process that thaws the disk may have been killed too.
+    if let Ok(disk) = FileSystem::of_image(mount, &image_of(mount)) {
+        disk.thaw();
+    }
     // A lazy unmount, because a process that is being killed may still hold a file open.
     if let Err(error) = shell::run(Command::new("umount").arg("--lazy").arg(mount)) {
         eprintln!("lab: {error}");
@@ -200,7 +158,8 @@ fn unmount(mount: &Path) {
 /// Unmounts the disks of killed labs.
 pub(crate) fn sweep() {
     let Ok(mounts) = fs::read_to_string("/proc/mounts") else { return };
-    for mount in mounts.lines().filter_map(|line| line.split(' ').nth(1)) {
+    let on_loop_devices = mounts.lines().filter(|line| line.starts_with("/dev/loop"));
+    for mount in on_loop_devices.filter_map(|line| line.split(' ').nth(1)) {
         if Path::new(mount).iter().any(|part| topology::leftover(&part.to_string_lossy())) {
             unmount(Path::new(mount));
         }

@@ -159,6 +159,10 @@ fn forward(mut uplinks: Vec<Uplink>, switches: &Switches) {
         let mut devices: Vec<_> =
             uplinks.iter().map(|uplink| PollFd::new(&uplink.device, PollFlags::IN)).collect();
         let _ = poll(&mut devices, Timespec::try_from(wait).ok().as_ref());
+        // A removed device ends each poll at once, and a real-time thread that spins blocks its core.
+        if devices.iter().any(|device| device.revents().contains(PollFlags::ERR)) {
+            thread::sleep(IDLE);
+        }
     }
 }
 

@@ -1,7 +1,9 @@
 //! Lists and signals the processes of a simulated host, identified by their network namespace.
 
-use anyhow::{Context, Result, bail};
-use rustix::process::{Pid, Signal, kill_process};
+use crate::topology;
+use anyhow::{Result, bail};
+use rustix::process::Signal;
+use sempre_test_support::process as own;
 use std::{
     fs,
     os::unix::fs::MetadataExt,
@@ -29,16 +31,23 @@ pub struct Process {
     pub arguments: String,
 }
 
+/// The identity of the network namespace that a file refers to.
+fn identity(namespace: impl AsRef<Path>) -> Option<(u64, u64)> {
+    fs::metadata(namespace).ok().map(|found| (found.dev(), found.ino()))
+}
+
+fn is_in(namespace: &Path, pid: u32) -> bool {
+    identity(format!("/proc/{pid}/ns/net")).is_some_and(|it| Some(it) == identity(namespace))
+}
+
 /// All processes, except zombies, in the network namespace mounted at `namespace`.
 pub fn in_namespace(namespace: &Path) -> Vec<Process> {
-    let Ok(wanted) = fs::metadata(namespace).map(|m| (m.dev(), m.ino())) else { return vec![] };
+    let Some(wanted) = identity(namespace) else { return vec![] };
     let Ok(entries) = fs::read_dir("/proc") else { return vec![] };
     entries
         .flatten()
         .filter_map(|entry| entry.file_name().to_str()?.parse().ok())
-        .filter(|pid: &u32| {
-            fs::metadata(format!("/proc/{pid}/ns/net")).is_ok_and(|m| (m.dev(), m.ino()) == wanted)
-        })
+        .filter(|pid: &u32| identity(format!("/proc/{pid}/ns/net")) == Some(wanted))
         .filter_map(describe)
         .collect()
 }
@@ -59,12 +68,21 @@ pub fn describe(pid: u32) -> Option<Process> {
     Some(Process { pid, parent, name, arguments })
 }
 
-/// Sends a signal, ignoring a process that has already exited.
+/// Sends a signal to a process that this lab has started or that runs on one of its hosts. A process
+/// that has already exited is ignored.
 pub fn signal(pid: u32, signal: Signal) -> Result<()> {
-    let id = i32::try_from(pid).ok().and_then(Pid::from_raw).context("invalid process id")?;
-    match kill_process(id, signal) {
-        Ok(()) | Err(rustix::io::Errno::SRCH) => Ok(()),
-        Err(error) => bail!("could not send {signal:?} to process {pid}: {error}"),
+    let is_on_a_host = || topology::own_namespaces().any(|namespace| is_in(&namespace, pid));
+    signal_if(pid, signal, |pid| is_on_a_host() || own::is_own(pid))
+}
+
+fn signal_if(pid: u32, signal: Signal, is_own: impl FnOnce(i32) -> bool) -> Result<()> {
+    let (id, named) = (i32::try_from(pid)?, own::Signal::try_from(signal.as_raw())?);
+    match own::Process::open_if(id, is_own).and_then(|process| process.signal(named)) {
+        // A process leaves its namespaces when it begins to exit.
+        Err(error) if identity(format!("/proc/{pid}/ns/net")).is_some() => {
+            bail!("could not send {signal:?} to process {pid}: {error}")
+        }
+        _ => Ok(()),
     }
 }
 
@@ -95,7 +113,7 @@ pub fn kill_namespace(namespace: &Path) -> Result<()> {
             bail!("could not kill these processes in {}: {left:?}", namespace.display());
         }
         for process in left {
-            signal(process.pid, Signal::KILL)?;
+            signal_if(process.pid, Signal::KILL, |_| is_in(namespace, process.pid))?;
         }
         thread::sleep(Duration::from_millis(5));
     }

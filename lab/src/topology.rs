@@ -278,8 +278,16 @@ pub(crate) fn command_in(namespace: &str, user: Option<&str>, program: &Path) ->
 /// Whether a name belongs to a lab whose process has exited.
 pub(crate) fn leftover(name: &str) -> bool {
     let Some(rest) = name.strip_prefix(PREFIX) else { return false };
-    let Some((pid, _)) = rest.split_once('x') else { return false };
-    pid.parse::<u32>().is_ok_and(|pid| !Path::new(&format!("/proc/{pid}")).exists())
+    let Some((pid, rest)) = rest.split_once('x') else { return false };
+    rest.split('-').next().is_some_and(|number| number.parse::<u32>().is_ok())
+        && pid.parse::<u32>().is_ok_and(|pid| !Path::new(&format!("/proc/{pid}")).exists())
+}
+
+/// The files of the namespaces that this process has created.
+pub(crate) fn own_namespaces() -> impl Iterator<Item = PathBuf> {
+    let prefix = format!("{PREFIX}{}x", std::process::id());
+    let entries = fs::read_dir(NAMESPACES).into_iter().flatten().flatten();
+    entries.filter(move |it| it.file_name().to_string_lossy().starts_with(&prefix)).map(|it| it.path())
 }
 
 /// Removes the namespaces and disks of killed labs.

@@ -5,12 +5,14 @@
 
 #![allow(missing_docs, reason = "test code")]
 
+pub mod file_system;
 pub mod identity;
 pub mod machine;
 pub mod mysql;
 pub mod poll;
 mod ports;
 pub mod postgres;
+pub mod process;
 pub mod released;
 #[cfg(feature = "route")]
 pub mod route;

@@ -64,7 +64,6 @@ async fn instant_restore_replays_all_wal_and_switches_to_local_files() -> Result
     assert_eq!(app.query_one("select count(*) from t", &[]).await?.get::<_, i64>(0), 50_009);
     drop(app);
     let pid = instance.running_pid().expect("it runs on");
-    let pid = nix::unistd::Pid::from_raw(i32::try_from(pid)?);
-    nix::sys::signal::kill(pid, nix::sys::signal::Signal::SIGQUIT)?;
+    sempre_test_support::process::signal(pid.try_into()?, nix::sys::signal::Signal::SIGQUIT)?;
     Ok(())
 }

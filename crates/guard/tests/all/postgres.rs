@@ -18,7 +18,9 @@ async fn busy_backend(home: &Home) -> i32 {
     let connection = home.connect().await;
     let pid: i32 = connection.query_one("select pg_backend_pid()", &[]).await.unwrap().get(0);
     tokio::spawn(async move {
-        let _ = connection.batch_execute("do $$ begin loop null; end loop; end $$").await;
+        // The loop has an end, because the server outlives a test that is killed.
+        let spin = "do $$ begin while clock_timestamp() < now() + '5 min' loop end loop; end $$";
+        let _ = connection.batch_execute(spin).await;
     });
     until("the backend computes", || stat(pid).is_some_and(|(_, state)| state == 'R')).await;
     pid

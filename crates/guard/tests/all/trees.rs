@@ -56,8 +56,9 @@ async fn reload_does_not_end_a_server_that_has_no_signal_handler_yet() {
 async fn forking_process_tree_is_killed() {
     let home = Home::new();
     let client = home.client().await;
-    let script = "i=0; while :; do (sh -c 'sleep 1000 & sleep 1000' &); i=$((i+1));
-        [ $i -lt 150 ] || sleep 1; done";
+    // The loop has an end, because the guard outlives a test that is killed.
+    let script = "for i in $(seq 400); do (sh -c 'sleep 1000 & sleep 1000' &); sleep 0.02; done
+        exec sleep 1000";
     let guard = client.start(home.shell(script), WITHIN).await.unwrap().guard_pid;
     until("it forks", || descendants(guard).len() > 50).await;
     let deadline = boot_now().after(Duration::from_millis(300));

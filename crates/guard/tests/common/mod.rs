@@ -2,7 +2,12 @@
 #![allow(dead_code, reason = "each test file uses its part")]
 
 use sempre_guard::{GuardClient, GuardStatus, SpawnBinary, StartRequest};
-use sempre_test_support::{poll::within, postgres, user};
+use sempre_test_support::{
+    poll::within,
+    postgres,
+    process::{self, Process, Signal},
+    user,
+};
 use std::{
     ffi::OsStr,
     os::unix::process::CommandExt,
@@ -22,7 +27,7 @@ pub struct Home {
 
 impl Home {
     pub fn new() -> Home {
-        let dir = tempfile::Builder::new().prefix("guard").tempdir_in("/tmp").unwrap();
+        let dir = process::own_directory("/tmp", "guard");
         user::give(dir.path(), "postgres");
         Home { dir, user: user::instead_of_root("postgres") }
     }
@@ -127,12 +132,10 @@ impl Drop for Home {
     /// Kills the guard and everything it started. The guard is found by its argument, which is this
     /// directory.
     fn drop(&mut self) {
-        for guard in guards_of(self.path()) {
-            let tree = descendants(guard);
-            signal(guard, "KILL");
-            for pid in tree {
-                signal(pid, "KILL");
-            }
+        let trees = guards_of(self.path()).into_iter().flat_map(|it| [vec![it], descendants(it)]);
+        // An orphan no longer descends from the guard, so all are opened before one is killed.
+        for process in Vec::from_iter(trees.flatten().flat_map(Process::open)) {
+            let _ = process.signal(Signal::SIGKILL);
         }
         let _ = sempre_guard::kill_orphans(&self.data(), WITHIN);
     }
@@ -185,9 +188,8 @@ pub fn descendants(pid: i32) -> Vec<i32> {
 }
 
 pub fn signal(pid: i32, name: &str) {
-    use nix::sys::signal::{Signal, kill};
-    let signal: Signal = format!("SIG{name}").parse().unwrap();
-    let _ = kill(nix::unistd::Pid::from_raw(pid), signal);
+    let sent = process::signal(pid, format!("SIG{name}").parse().unwrap());
+    assert!(sent.is_ok() || !alive(pid), "{sent:?}");
 }
 
 /// Waits until the guard's status satisfies a condition.

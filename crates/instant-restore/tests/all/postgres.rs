@@ -6,6 +6,7 @@ use crate::common::{
 };
 use anyhow::{Result, ensure};
 use sempre_instant_restore::{Instant, Options, Phase, STATE_DIR};
+use sempre_test_support::process::{Signal, signal};
 use std::{fs, os::unix::fs::PermissionsExt, time::Duration};
 
 const RATE: u64 = 12 << 20;
@@ -76,7 +77,7 @@ mod full {
         let target = prepared.make_target()?;
         let place = prepared.scratch.path("original.tablespace");
         fs::remove_dir_all(&place)?;
-        std::process::Command::new("sync").status()?;
+        rustix::fs::syncfs(fs::File::open(&target)?)?;
 
         // The database answers immediately.
         let began = std::time::Instant::now();
@@ -131,7 +132,7 @@ mod full {
         ensure!(unused.is_ok() && serving.open_handles() == 0, "{:?}", serving.progress());
         drop(serving);
         postgres.query("insert into after values (7)")?;
-        std::process::Command::new("kill").args(["-INT", &load.id().to_string()]).status()?;
+        signal(load.id() as i32, Signal::SIGINT)?;
         let output = load.wait_with_output()?;
         let errors = String::from_utf8_lossy(&output.stderr);
         ensure!(!errors.contains("ERROR") && !errors.contains("FATAL"), "{errors}");

@@ -1,19 +1,15 @@
 //! A disk that simulates power failures, which lose unsynced data.
 
 use anyhow::{Result, ensure};
+use sempre_test_support::file_system::FileSystem;
 use std::{
     fs::{self, File},
-    os::fd::AsRawFd,
     path::{Path, PathBuf},
     process::Command,
     time::{Duration, Instant},
 };
 
 const BYTES: u64 = 3 << 30;
-/// Do not flush even the journal.
-const WITHOUT_FLUSH: u32 = 2;
-
-nix::ioctl_read!(shut_down, b'X', 125, u32);
 
 /// An ext4 file system in a file.
 pub struct Disk {
@@ -43,11 +39,7 @@ impl Disk {
 
     /// Stops all further writes.
     pub fn cut_power(&self) -> Result<()> {
-        let root = File::open(&self.at)?;
-        let mut how = WITHOUT_FLUSH;
-        // SAFETY: the kernel reads a `u32` there (`EXT4_IOC_SHUTDOWN`).
-        unsafe { shut_down(root.as_raw_fd(), &raw mut how) }?;
-        Ok(())
+        Ok(FileSystem::of_image(&self.at, &self.image)?.shut_down()?)
     }
 
     /// Unmounts the disk and everything mounted on it.

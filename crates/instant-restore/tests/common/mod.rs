@@ -29,7 +29,7 @@ pub struct Scratch {
 
 impl Scratch {
     pub fn new() -> Result<Self> {
-        let dir = tempfile::Builder::new().prefix("si").tempdir_in("/var/tmp")?;
+        let dir = sempre_test_support::process::own_directory("/var/tmp", "si");
         fs::set_permissions(dir.path(), fs::Permissions::from_mode(0o755))?;
         Ok(Self { dir })
     }

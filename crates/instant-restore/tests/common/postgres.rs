@@ -1,7 +1,10 @@
 //! A private PostgreSQL server that runs as the user `postgres` on a Unix socket.
 
 use anyhow::{Context, Result, ensure};
-use sempre_test_support::postgres::{command, prepare};
+use sempre_test_support::{
+    postgres::{command, prepare},
+    process::{Process, Signal},
+};
 use std::{
     fs,
     io::Write,
@@ -21,7 +24,7 @@ pub struct Postgres {
     pub data: PathBuf,
     sockets: PathBuf,
     port: String,
-    postmaster: Mutex<Option<String>>,
+    postmaster: Mutex<Option<Process>>,
 }
 
 /// The user and group ID of `postgres`.
@@ -82,7 +85,8 @@ impl Postgres {
         let status = start.status()?;
         ensure!(status.success(), "{status}\n{}", &self.log()[earlier..]);
         let pid = fs::read_to_string(self.data.join("postmaster.pid"))?;
-        *self.postmaster.lock().unwrap() = pid.lines().next().map(ToOwned::to_owned);
+        let pid = pid.lines().next().context("postmaster.pid is empty")?.parse()?;
+        *self.postmaster.lock().unwrap() = Some(Process::open(pid)?);
         Ok(())
     }
 
@@ -144,17 +148,14 @@ impl Postgres {
 
     /// Crashes the server with all its processes, even if its files are unreadable.
     pub fn crash(&self) {
-        let Some(pid) = self.postmaster.lock().unwrap().take() else { return };
-        let kill = |signal: &str| {
-            let status = Command::new("kill").args([signal, &pid]).stderr(Stdio::null()).status();
-            status.is_ok_and(|status| status.success())
-        };
+        let Some(postmaster) = self.postmaster.lock().unwrap().take() else { return };
         let deadline = Instant::now() + Duration::from_secs(20);
-        kill("-QUIT");
-        while kill("-0") && Instant::now() < deadline {
+        // The server may have exited already.
+        let _ = postmaster.signal(Signal::SIGQUIT);
+        while Path::new(&format!("/proc/{}", postmaster.pid)).exists() && Instant::now() < deadline {
             thread::sleep(Duration::from_millis(20));
         }
-        kill("-KILL");
+        let _ = postmaster.signal(Signal::SIGKILL);
     }
 
     /// Verifies all tables and indexes.

@@ -78,6 +78,11 @@ impl Instance {
     /// Shuts down the unmanaged server that runs on the data directory, as `systemctl stop` would.
     pub async fn stop_unmanaged(&self) -> Result<()> {
         while let Some(pid) = self.unmanaged_pid()? {
+            // The kernel reports 0 or -1 for a holder without a local ID, and `kill` takes those for many processes.
+            if pid.as_raw() <= 0 {
+                let why = "the data files are locked by a process that the agent cannot see; stop that server";
+                return Err(Error::InvalidState(why.into()));
+            }
             tracing::info!(%pid, "shutting down the unmanaged server");
             kill(pid, Signal::SIGTERM).map_err(|e| Error::io("stop", "the server")(e.into()))?;
             let exit = async {

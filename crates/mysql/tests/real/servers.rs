@@ -5,10 +5,7 @@ pub use sempre_test_support::{
     poll::{PATIENCE as WITHIN, until_async as until},
 };
 
-use nix::{
-    sys::signal::{Signal, kill},
-    unistd::Pid,
-};
+use nix::sys::signal::Signal;
 use sempre_fs_util::beside;
 use sempre_model::{Generation, SyncSet};
 use sempre_mysql::{
@@ -230,7 +227,7 @@ impl Server {
     /// Signals the server and waits for its exit.
     pub fn end(&mut self, signal: Signal) {
         if let Some(mut process) = self.process.take() {
-            let _ = kill(Pid::from_raw(process.id() as i32), signal);
+            let _ = sempre_test_support::process::signal(process.id() as i32, signal);
             let _ = process.wait();
         }
     }

@@ -2,6 +2,7 @@
 
 use crate::servers::{Server, client, member, temp_dir, until};
 use anyhow::{Context, Result};
+use nix::sys::resource::{Resource, setrlimit};
 use sempre_fs_util::rotate_log;
 use sempre_model::cluster_state::SyncSet;
 use sempre_postgres::{Error, check_parameter, parameters::Configuration};
@@ -204,6 +205,9 @@ async fn trial_start_rejects_what_would_stop_the_server_or_its_sessions() -> Res
         assert_eq!(overridden.is_empty(), !settings.contains("shared_preload"), "{settings}");
         instance.check_change(&next, server.encryption, &changed).await
     };
+    // With `vm.overcommit_memory = 1`, the kernel would grant the 7 TB, and the server would fill
+    // the machine's memory with buffer headers.
+    setrlimit(Resource::RLIMIT_AS, 1 << 40, 1 << 40)?;
     for (settings, cause) in [
         ("shared_preload_libraries=auto_explain,missing", "\"missing\""),
         ("session_preload_libraries=missing", "\"missing\""),

@@ -5,24 +5,25 @@
 use crate::cluster::Cluster;
 use crate::common::*;
 use sempre_proxy_postgres::ProxySettings;
-use std::process::Command;
+use sempre_test_support::process::{Process, Signal};
 use tokio::time::timeout;
 use tokio_postgres::{CancelToken, Client, NoTls, error::SqlState};
 
 /// A process that is stopped until this is dropped.
-struct Stopped(String);
+struct Stopped(Process);
 
 impl Stopped {
     fn new(pid: String) -> Self {
-        assert!(Command::new("kill").args(["-STOP", &pid]).status().unwrap().success());
-        Self(pid)
+        let process = Process::open(pid.parse().unwrap()).unwrap();
+        process.signal(Signal::SIGSTOP).unwrap();
+        Self(process)
     }
 }
 
 impl Drop for Stopped {
     fn drop(&mut self) {
         // The process may have exited.
-        let _ = Command::new("kill").args(["-CONT", &self.0]).status();
+        let _ = self.0.signal(Signal::SIGCONT);
     }
 }
 

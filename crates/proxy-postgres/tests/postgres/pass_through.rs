@@ -1,6 +1,7 @@
 //! Pass-through routing: clients are held, verified, routed and disconnected.
 
 use crate::common::*;
+use sempre_test_support::process::{self, Signal};
 use sempre_route::{Limits, Mode};
 use std::sync::{Arc, atomic::Ordering::SeqCst};
 use tokio_postgres::error::SqlState;
@@ -222,8 +223,7 @@ async fn a_server_that_crashes_is_reported_and_waited_for() {
     // the sessions, and the table does not change.
     let (killer, killer_connection) = connect(&routed.plain()).await.unwrap();
     let pid = simple(&killer, "select pg_backend_pid()").await;
-    let kill = std::process::Command::new("kill").args(["-KILL", &pid]).status();
-    assert!(kill.unwrap().success());
+    process::signal(pid.parse().unwrap(), Signal::SIGKILL).unwrap();
     let error = killer_connection.await.unwrap().unwrap_err();
     assert_eq!(error.code(), Some(&SqlState::CRASH_SHUTDOWN), "{error:?}");
     let message = error.as_db_error().unwrap().message();

@@ -26,7 +26,7 @@ pub fn drop_root() {
 /// A temporary directory for one test.
 pub fn temp_dir() -> TempDir {
     drop_root();
-    tempfile::tempdir().unwrap()
+    crate::process::own_directory(std::env::temp_dir(), ".tmp")
 }
 
 pub fn secrets() -> Secrets {
@@ -163,8 +163,8 @@ impl Server {
 
     pub fn signal(&mut self, signal: nix::sys::signal::Signal) {
         let Some(mut process) = self.process.take() else { return };
-        let pid = nix::unistd::Pid::from_raw(process.id().try_into().unwrap());
-        let _ = nix::sys::signal::kill(pid, signal);
+        // The process may have exited.
+        let _ = crate::process::signal(process.id() as i32, signal);
         process.wait().unwrap();
     }
 

@@ -8,6 +8,7 @@ use crate::{
     common::{cluster::witness, until},
 };
 use sempre_model::Engine;
+use sempre_test_support::file_system::FileSystem;
 use std::{
     fs::{self, File, OpenOptions},
     io::{Read, Seek, SeekFrom, Write},
@@ -17,7 +18,7 @@ use std::{
 };
 
 /// A small, separate file system; unmounted when dropped.
-struct Small(PathBuf);
+struct Small(PathBuf, u64);
 
 impl Small {
     fn mount(at: &Path, mib: u32) -> Self {
@@ -28,17 +29,13 @@ impl Small {
         assert!(done.unwrap().success());
         let (uid, gid) = rig::member_ids();
         chown(at, Some(uid), Some(gid)).unwrap();
-        Self(at.to_owned())
+        Self(at.to_owned(), u64::from(mib) << 20)
     }
 
     /// Uses up all free space.
     fn fill(&self) -> PathBuf {
-        let path = self.0.join("filler");
-        let mut file = File::create(&path).unwrap();
-        for chunk in [1 << 20, 4096, 1] {
-            while file.write_all(&vec![b'x'; chunk]).is_ok() {}
-        }
-        path
+        FileSystem::in_memory(&self.0, self.1).unwrap().fill("filler").unwrap();
+        self.0.join("filler")
     }
 }
 

@@ -2,6 +2,8 @@
 # The first process of a guest that runs from a copy of Debian. It installs that system on the virtio
 # disks, in the layout that the kernel parameter `layout` names, and powers the guest off.
 set -eux
+# On any other system, these commands would erase the disks.
+[ $$ = 1 ]
 export PATH=/usr/sbin:/usr/bin
 mount -t devtmpfs devtmpfs /dev
 ln -s /proc/self/fd /dev/fd

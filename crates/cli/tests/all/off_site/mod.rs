@@ -59,6 +59,9 @@ impl Machine {
 
     /// Starts a member without a database. In the `tables` of its config file, `@` is the working directory.
     fn start(tables: &str) -> Self {
+        if !tables.is_empty() {
+            sempre_test_support::file_system::isolate_device_journals().unwrap();
+        }
         let mut machine = Self::of(Cluster::configure(vec![data("m1")]));
         let more = tables.replace('@', machine.dir.to_str().unwrap());
         machine.cluster.members[0].spec = Spec { more, ..data("m1") };

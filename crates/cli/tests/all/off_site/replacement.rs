@@ -90,7 +90,7 @@ fn snapshots_are_forgotten_and_pruned_on_a_full_disk() {
     machine.sh("trap 'umount -l a' EXIT; mount -t tmpfs -o size=16M,mode=777 none a
         sempre backup init main --dir $PWD/a; sempre backup files add set --path $PWD/src
         for n in 1 2 3; do head -c 1M /dev/urandom >src/$n; rm -f src/$((n - 2)); sempre backup run || true; done
-        cat /dev/zero >a/other || true; set -- $(ls -tr a/files/snapshots); test $# = 3
+        head -c 17M /dev/zero >a/other || true; set -- $(ls -tr a/files/snapshots); test $# = 3
         sempre backup forget $1 --yes; sempre backup prune --yes; test ! -e a/files/snapshots/$1
         sempre backup verify");
 }

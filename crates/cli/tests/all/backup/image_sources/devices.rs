@@ -1,7 +1,9 @@
 //! Loop devices and raw files: change detection, freezes and snapshots.
 
-use super::{Cleanup, Host, Process, sh, shell};
+use super::{Cleanup, Host, Process, Signal, Stopped};
 use crate::common::until;
+use sempre_test_support::{file_system::FileSystem, process::signal};
+use std::{io, path::Path};
 
 /// The same device under several names, each with its own settings.
 const TABLES: &str = "
@@ -24,10 +26,18 @@ snapshot_remove = 'rm -f DIR/snapshot'
 /// At this rate, a backup of the disk takes 16 s. The tests end it earlier.
 const SLOW: u64 = 1 << 20;
 
+/// Finds the loop devices by their file, because the number of a detached device is reused.
+const DETACH: &str = "umount -l mnt; losetup -nO NAME -j disk.img | xargs -r losetup -d";
+
+/// The test's mounted file system.
+fn mounted(host: &Host) -> io::Result<FileSystem> {
+    let dir = Path::new(&host.dir);
+    FileSystem::of_image(&dir.join("mnt"), &dir.join("disk.img"))
+}
+
 /// Creates an ext4 file system on a loop device, with an image for each name of the device.
 fn disk(host: &Host) -> Cleanup {
-    let cleanup = host
-        .cleanup("mountpoint mnt && fsfreeze -u mnt; umount -l mnt; losetup -d $(readlink plain)");
+    let cleanup = host.cleanup(DETACH);
     host.sh("truncate -s 16M disk.img; mkfs.ext4 -q disk.img; mkdir mnt
         device=$(losetup -f --show disk.img)
         for name in plain frozen brief copied unlisted; do ln -s $device $name; done");
@@ -39,9 +49,15 @@ fn disk(host: &Host) -> Cleanup {
 
 /// Appends numbers to a file on the disk, and prints each one when it is durable.
 struct Writer {
-    // It is thawed first, because a process that waits for the thaw cannot be killed.
-    _thaw: Cleanup,
+    disk: FileSystem,
     process: Process,
+}
+
+impl Drop for Writer {
+    fn drop(&mut self) {
+        // A process that waits for the thaw cannot be killed.
+        self.disk.thaw();
+    }
 }
 
 impl Writer {
@@ -50,7 +66,7 @@ impl Writer {
         let script = "for n in $(seq 99999); do
             echo $n >>mnt/numbers; sync mnt/numbers; echo $n; sleep 0.05; done";
         let writer = Self {
-            _thaw: host.cleanup("mountpoint mnt && fsfreeze -u mnt"),
+            disk: mounted(host).unwrap(),
             process: host.spawn("writer", script),
         };
         writer.until_it_writes();
@@ -81,8 +97,7 @@ impl Writer {
 }
 
 fn assert_frozen(host: &Host) {
-    let output = shell(&format!("LC_ALL=C fsfreeze -f {}/mnt", host.dir)).output().unwrap();
-    assert!(String::from_utf8_lossy(&output.stderr).contains("busy"), "{output:?}");
+    assert_eq!(mounted(host).unwrap().freeze().unwrap_err().kind(), io::ErrorKind::ResourceBusy);
 }
 
 #[test]
@@ -114,9 +129,10 @@ fn mounted_device_is_frozen_or_refused_and_always_thawed() {
     writer.until_it_writes();
 
     // The freeze of another program stays.
-    host.sh("fsfreeze -f mnt");
+    let frozen = writer.disk.freeze().unwrap();
     host.backup_fails("frozen", "another program has frozen");
-    host.sh("fsfreeze -u mnt");
+    assert_frozen(&host);
+    drop(frozen);
 
     host.limit(SLOW);
     host.backup_fails("brief", "raise `freeze_timeout_ms`");
@@ -124,7 +140,7 @@ fn mounted_device_is_frozen_or_refused_and_always_thawed() {
 
     let (_run, worker) = host.begin_backup("frozen", "plain");
     assert_frozen(&host);
-    sh(&format!("kill -9 {worker}"));
+    signal(worker as i32, Signal::SIGKILL).unwrap();
     writer.until_it_writes();
 }
 
@@ -152,11 +168,8 @@ fn file_system_is_thawed_whichever_processes_are_killed() {
     let mut host = Host::start(TABLES);
     let _disk = disk(&host);
     let writer = Writer::start(&host);
-    let kill = |pids: Vec<u32>| {
-        let pids = Vec::from_iter(pids.iter().map(u32::to_string)).join(" ");
-        // Stopped processes cannot react to the death of the others.
-        sh(&format!("kill -STOP {pids}; kill -9 {pids}"));
-    };
+    // Stopped processes cannot react to the death of the others.
+    let kill = |pids: Vec<u32>| Stopped::new(&pids).signal(Signal::SIGKILL);
     host.limit(SLOW);
     let (mut run, _) = host.begin_backup("frozen", "plain");
     kill(host.processes("device-session"));
@@ -211,7 +224,7 @@ fn file_system_that_the_member_needs_is_not_frozen() {
 #[ignore = "needs root: mounts a loop device"]
 fn partition_of_a_whole_disk_is_frozen() {
     let host = Host::start(TABLES);
-    let _disk = host.cleanup("umount -l mnt; losetup -d $(readlink frozen)");
+    let _disk = host.cleanup(DETACH);
     host.sh("truncate -s 20M disk.img; mkdir mnt
         device=$(losetup -fP --show disk.img); ln -s $device frozen
         addpart $device 1 2048 32768

@@ -1,6 +1,6 @@
 //! A real Linux guest: it is backed up while it runs, and boots from the backup.
 
-use super::{Host, Process, QEMU, instant};
+use super::{Signal, Host, Process, QEMU, instant};
 
 /// The guest's first process. With `work=1`, it counts on its disk forever.
 const INIT: &str = r#"#!/bin/busybox sh
@@ -49,7 +49,7 @@ fn boot_backup(host: &Host) -> u32 {
     let mut image = instant::mount(host, "vm");
     let mut guest = host.spawn("copy", &format!("exec {}", boot("file=now.img,format=raw", "")));
     assert!(guest.wait(), "{}", guest.output());
-    image.signal("INT");
+    image.signal(Signal::SIGINT);
     assert!(image.wait(), "{}", image.output());
     last_number(&guest, "booted with ")
 }

@@ -1,6 +1,6 @@
 //! `restore --images --instant`.
 
-use super::{Host, Process};
+use super::{Signal, Host, Process};
 use std::{
     fs::{self, File},
     os::unix::fs::FileExt,
@@ -37,7 +37,7 @@ fn instant_image_is_writable_private_and_never_wrong() {
     host.sh("cmp now.img disk.img; mount -o loop now.img mnt; cmp mnt/report files/report
         rm mnt/report; echo new >mnt/new; sync -f mnt");
     // Ctrl-C waits until the loop device is detached.
-    first.signal("INT");
+    first.signal(Signal::SIGINT);
     first.until_it_prints("is in use");
     host.sh("cp --sparse=always now.img kept.img; umount mnt");
     assert!(first.wait(), "{}", first.output());
@@ -70,9 +70,9 @@ fn instant_image_is_writable_private_and_never_wrong() {
     }
     assert!((1..=2).contains(&errors), "{errors} blocks failed");
     // The second signal does not wait for the open file.
-    damaged.signal("TERM");
+    damaged.signal(Signal::SIGTERM);
     damaged.until_it_prints("is in use");
-    damaged.signal("TERM");
+    damaged.signal(Signal::SIGTERM);
     assert!(damaged.wait() && damaged.output().contains("I/O error at"), "{}", damaged.output());
     host.sh("test ! -e now.img");
 }

@@ -9,6 +9,10 @@ use crate::common::{
     cluster::{Cluster, data},
     told, until,
 };
+use sempre_test_support::{
+    file_system::isolate_device_journals,
+    process::{self, Signal},
+};
 use serde_json::Value;
 use std::{
     fs::{self, File, Permissions},
@@ -32,6 +36,29 @@ fn sh(script: &str) -> String {
     let (code, out, err) = told(shell(script).output().unwrap());
     assert_eq!(code, 0, "{script}: {out}{err}");
     out.trim().to_owned()
+}
+
+/// Processes that are stopped until this is dropped.
+struct Stopped(Vec<process::Process>);
+
+impl Stopped {
+    fn new(pids: &[u32]) -> Self {
+        assert!(!pids.is_empty());
+        let all = Self(pids.iter().map(|pid| process::Process::open(*pid as i32).unwrap()).collect());
+        all.signal(Signal::SIGSTOP);
+        all
+    }
+
+    fn signal(&self, signal: Signal) {
+        self.0.iter().for_each(|process| process.signal(signal).unwrap());
+    }
+}
+
+impl Drop for Stopped {
+    fn drop(&mut self) {
+        // A process may have been killed.
+        self.0.iter().for_each(|process| drop(process.signal(Signal::SIGCONT)));
+    }
 }
 
 /// A script that cleans up when it is dropped.
@@ -69,8 +96,8 @@ impl Process {
         });
     }
 
-    fn signal(&self, name: &str) {
-        sh(&format!("kill -{name} {}", self.child.id()));
+    fn signal(&self, signal: Signal) {
+        process::signal(self.child.id() as i32, signal).unwrap();
     }
 
     /// Waits for the exit, and returns whether it was a success.
@@ -96,6 +123,9 @@ struct Host {
 impl Host {
     /// `tables` is appended to the config file, with the directory in place of `DIR`.
     fn start(tables: &str) -> Self {
+        if !tables.is_empty() {
+            isolate_device_journals().unwrap();
+        }
         let mut cluster = Cluster::configure(vec![data("m1")]);
         let dir = cluster.folder.path().to_str().unwrap().to_owned();
         cluster.member_mut("m1").spec.more = tables.replace("DIR", &dir);

@@ -1,6 +1,6 @@
 //! qcow2 images that `qemu-nbd` exports.
 
-use super::{Host, Process};
+use super::{Stopped, Signal, Host, Process};
 use crate::common::until;
 use std::{fs, os::unix::net::UnixStream};
 
@@ -134,9 +134,7 @@ fn export_that_changes_or_disappears_fails_the_backup() {
     let pause = || {
         let (before, run) = (read(), host.spawn_sempre("run", "backup run --images vm"));
         until("the backup reads", || (read() > before + 2 * MIB).then_some(()));
-        let workers = Vec::from_iter(host.processes("\0worker").iter().map(u32::to_string));
-        host.sh(&format!("kill -STOP {}", workers.join(" ")));
-        (run, host.cleanup(&format!("kill -CONT {}", workers.join(" "))))
+        (run, Stopped::new(&host.processes("\0worker")))
     };
     host.limit(8 * MIB);
     let (mut run, resume) = pause();
@@ -145,7 +143,7 @@ fn export_that_changes_or_disappears_fails_the_backup() {
     assert!(!run.wait() && run.output().contains("changed while"), "{}", run.output());
 
     let (mut run, resume) = pause();
-    server.signal("KILL");
+    server.signal(Signal::SIGKILL);
     drop(resume);
     assert!(!run.wait() && run.output().contains("could not read nbd"), "{}", run.output());
 }
