@@ -35,6 +35,10 @@ use_own_libraries() {
 }
 
 if [ ! -x "$program" ]; then
+    if [ -n "$(ls -A "$where" 2>/dev/null)" ] && [ ! -x "$program" ]; then
+        echo "$0: $where has no ${programs%% *}; remove it and try again" >&2
+        exit 1
+    fi
     echo "$0: fetching $packages into $where" >&2
     mkdir -p "$(dirname "$where")"
     work=$(mktemp -d "$(realpath "$where").XXXXXX")
@@ -55,10 +59,7 @@ if [ ! -x "$program" ]; then
     done
     chmod -R go+rX "$work/root"
     # A concurrent run may have finished first.
-    if [ ! -x "$program" ]; then
-        rm -rf "$where"
-        mv -T "$work/root" "$where" || [ -x "$program" ]
-    fi
+    [ -x "$program" ] || mv -T "$work/root" "$where" || [ -x "$program" ]
 else
     # It may be from a time when fewer programs were wanted.
     use_own_libraries "$where"

@@ -108,7 +108,8 @@ impl Disk {
 
     /// Begins or ends the delay of each sync, for processes with the library of [`build_slow_sync`].
     pub fn set_slow(&self, is_slow: bool) -> Result<()> {
-        let marker = self.mount.with_file_name(SLOW_MARKERS).join(self.open()?.device()?.to_string());
+        let marker =
+            self.mount.with_file_name(SLOW_MARKERS).join(self.open()?.device()?.to_string());
         let changed = if is_slow { fs::write(marker, "") } else { fs::remove_file(marker) };
         changed.context("could not change the speed of the disk")
     }

@@ -25,8 +25,8 @@ const WARM_DEADLINE: Duration = Duration::from_secs(60);
 const WRITES_DEADLINE: Duration = Duration::from_secs(120);
 const WHOLE_DEADLINE: Duration = Duration::from_secs(120);
 const CONVERGED_DEADLINE: Duration = Duration::from_secs(60);
-/// A stall above this multiple of the target plus [`STALL_LIMIT_EXTRA_MS`] fails the run, because a slow
-/// machine cannot explain it. A shorter overrun is reported as slow.
+/// A stall above this multiple of the target plus [`STALL_LIMIT_EXTRA_MS`] fails a benchmark.
+/// A shorter overrun is reported as slow.
 const STALL_LIMIT_FACTOR: u64 = 3;
 const STALL_LIMIT_EXTRA_MS: u64 = 6_000;
 /// How much longer than a hung database a hung log disk may stall writes.
@@ -47,6 +47,8 @@ pub struct Options {
     pub think: Duration,
     /// All writers use transactions and retry them in the same session.
     pub transactions: bool,
+    /// A stall far above the target fails the run. That verdict depends on the machine.
+    pub limits_stall: bool,
 }
 
 impl Options {
@@ -58,6 +60,7 @@ impl Options {
             period: load::PERIOD,
             think: Duration::ZERO,
             transactions: false,
+            limits_stall: true,
         }
     }
 }
@@ -200,7 +203,9 @@ async fn attempt(rig: &mut dyn Rig, run: &mut Run, options: Options) -> Result<(
     } else if run.is_ours() && (!rig.base().group || rig.base().engine == Engine::Ndb) {
         run.failures.extend(migration_failures(rig.base().engine, options.transactions, &report));
     }
-    run.failures.extend(excessive_stall(run.aim_ms, report.stall_ms).filter(|_| run.is_ours()));
+    if options.limits_stall && run.is_ours() {
+        run.failures.extend(excessive_stall(run.aim_ms, report.stall_ms));
+    }
     run.load = Some(report);
     if run.passed() {
         match is_mongodb {

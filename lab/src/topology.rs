@@ -287,7 +287,9 @@ pub(crate) fn leftover(name: &str) -> bool {
 pub(crate) fn own_namespaces() -> impl Iterator<Item = PathBuf> {
     let prefix = format!("{PREFIX}{}x", std::process::id());
     let entries = fs::read_dir(NAMESPACES).into_iter().flatten().flatten();
-    entries.filter(move |it| it.file_name().to_string_lossy().starts_with(&prefix)).map(|it| it.path())
+    entries
+        .filter(move |it| it.file_name().to_string_lossy().starts_with(&prefix))
+        .map(|it| it.path())
 }
 
 /// Removes the namespaces and disks of killed labs.

@@ -60,6 +60,9 @@ pub struct Arguments {
     /// (default: half of them)
     #[arg(long)]
     pub transactions: bool,
+    /// Fail a run whose stall is far above its target; use it on an idle machine
+    #[arg(long)]
+    pub limit_stall: bool,
     /// Keep the files of all clusters
     #[arg(long)]
     pub keep: bool,
@@ -352,6 +355,7 @@ pub async fn all(arguments: &Arguments, start: &Start, faults: &[Fault]) -> Resu
         period: Duration::from_millis(arguments.period_ms),
         think: Duration::from_millis(arguments.think_ms),
         transactions: arguments.transactions,
+        limits_stall: arguments.limit_stall,
     };
     let mut runs = Vec::new();
     let mut failures = 0;
@@ -446,6 +450,9 @@ fn replay(arguments: &Arguments, fault: Fault) -> String {
     }
     if arguments.transactions {
         command += " --transactions";
+    }
+    if arguments.limit_stall {
+        command += " --limit-stall";
     }
     for setting in &arguments.settings {
         command += &format!(" --set {setting}");

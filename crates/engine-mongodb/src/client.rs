@@ -273,7 +273,8 @@ mod tests {
                 tokio::time::sleep(Duration::from_millis(25)).await;
             }
         };
-        let (reply, ()) = tokio::join!(connection.admin(doc! { "ping": 1 }), trickle);
+        // If the test is delayed until both timers are due, the next part arrives first.
+        let ((), reply) = tokio::join!(biased; trickle, connection.admin(doc! { "ping": 1 }));
         assert_eq!(text(&reply.unwrap(), "data").len(), 12 * PART_BYTES);
         let silence = connection.admin(doc! { "ping": 1 }).await.unwrap_err();
         assert_eq!(silence.to_string(), "MongoDB did not answer `ping` in time");

@@ -56,13 +56,13 @@ async fn wait(since: Instant, took: Duration) {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use futures_util::FutureExt;
 
     #[tokio::test]
     async fn known_user_waits_as_long_as_servers_take() {
         let delays = Delays::default();
         let began = Instant::now();
-        delays.imitate(began).await;
-        assert!(began.elapsed() < USUAL_MAX, "no server has answered yet");
+        assert!(delays.imitate(began).now_or_never().is_some(), "no server has answered yet");
         for ms in [20, 30] {
             delays.answered(Instant::now() - Duration::from_millis(ms)).await;
         }

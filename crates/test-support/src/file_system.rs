@@ -45,9 +45,11 @@ impl FileSystem {
         let (found, image) = (Self::at(mount)?, fs::metadata(image)?);
         let device = found.sysfs()?;
         // The device may be a partition.
-        let mut backing = ["loop/backing_file", "../loop/backing_file"].into_iter().filter_map(|name| {
-            fs::metadata(fs::read_to_string(device.join(name)).ok()?.trim_end_matches('\n')).ok()
-        });
+        let mut backing =
+            ["loop/backing_file", "../loop/backing_file"].into_iter().filter_map(|name| {
+                fs::metadata(fs::read_to_string(device.join(name)).ok()?.trim_end_matches('\n'))
+                    .ok()
+            });
         let is_on_image = backing.any(|it| (it.dev(), it.ino()) == (image.dev(), image.ino()));
         is_on_image.then_some(found).ok_or_else(|| refusal(mount))
     }
@@ -121,7 +123,8 @@ impl FileSystem {
         let flags = OFlags::CREATE | OFlags::WRONLY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
         let file = File::from(rustix::fs::openat(&self.0, name, flags, Mode::RUSR | Mode::WUSR)?);
         // Halves the size until not even one block is free.
-        let (mut at, mut piece) = (file.metadata()?.len(), 1 << (self.bytes()? / 16).max(4096).ilog2());
+        let (mut at, mut piece) =
+            (file.metadata()?.len(), 1 << (self.bytes()? / 16).max(4096).ilog2());
         while piece >= 4096 {
             match rustix::fs::fallocate(&file, FallocateFlags::empty(), at, piece) {
                 Ok(()) => at += piece,
@@ -165,7 +168,8 @@ mod tests {
 
     #[test]
     fn directory_without_a_mount_is_refused() {
-        let (directory, image) = (tempfile::tempdir().unwrap(), tempfile::NamedTempFile::new().unwrap());
+        let (directory, image) =
+            (tempfile::tempdir().unwrap(), tempfile::NamedTempFile::new().unwrap());
         let bytes = FileSystem(File::open(directory.path()).unwrap()).bytes().unwrap();
         for opened in [
             FileSystem::of_image(directory.path(), image.path()),

@@ -32,8 +32,8 @@ use tokio_rustls::TlsAcceptor;
 pub const HASTE: RetryPolicy = RetryPolicy {
     tries: 4,
     first_wait: Duration::from_millis(5),
-    connect: Duration::from_secs(2),
-    timeout: Duration::from_secs(10),
+    connect: crate::poll::PATIENCE,
+    timeout: crate::poll::PATIENCE,
     outage: Duration::ZERO,
 };
 

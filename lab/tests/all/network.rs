@@ -5,6 +5,7 @@ use sempre_lab::{
     scope,
     topology::{Net, Topology},
 };
+use sempre_test_support::poll::PATIENCE;
 use std::{net::SocketAddr, path::Path, time::Duration};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
@@ -15,8 +16,21 @@ use tokio::{
 /// A packet inside the machine takes microseconds; one not here by then was dropped.
 const DROPPED: Duration = Duration::from_millis(200);
 
-/// Does a datagram from `from` come to `to` on `net`?
 async fn arrives(topology: &Topology, from: &str, to: &str, net: Net) -> bool {
+    arrives_within(PATIENCE, topology, (from, to), net).await
+}
+
+async fn is_dropped(topology: &Topology, from: &str, to: &str, net: Net) -> bool {
+    !arrives_within(DROPPED, topology, (from, to), net).await
+}
+
+/// Whether a datagram from `from` reaches `to` on `net`.
+async fn arrives_within(
+    limit: Duration,
+    topology: &Topology,
+    (from, to): (&str, &str),
+    net: Net,
+) -> bool {
     let (here, there) = (topology.station(from).unwrap(), topology.station(to).unwrap());
     let address = topology.address(to, net);
     let receiver = there
@@ -30,7 +44,7 @@ async fn arrives(topology: &Topology, from: &str, to: &str, net: Net) -> bool {
     .await
     .unwrap();
     let received =
-        there.spawn(async move { timeout(DROPPED, receiver.recv(&mut [0; 16])).await.is_ok() });
+        there.spawn(async move { timeout(limit, receiver.recv(&mut [0; 16])).await.is_ok() });
     received.join().await.unwrap()
 }
 
@@ -43,12 +57,12 @@ fn cuts_are_silent_one_way_or_both_and_end() {
             assert!(arrives(&topology, "h1", "h2", net).await);
         }
         topology.links().set([("h1", Net::A, Link { sent: Flow::Drop, ..Link::WHOLE })])?;
-        assert!(!arrives(&topology, "h1", "h2", Net::A).await);
+        assert!(is_dropped(&topology, "h1", "h2", Net::A).await);
         assert!(arrives(&topology, "h2", "h1", Net::A).await);
         assert!(arrives(&topology, "h1", "h2", Net::B).await);
 
         topology.cut("h1")?;
-        assert!(!arrives(&topology, "app", "h1", Net::B).await);
+        assert!(is_dropped(&topology, "app", "h1", Net::B).await);
         assert!(arrives(&topology, "app", "h2", Net::B).await);
         let mut links = topology.command("h1", None, "ip");
         let links = sempre_lab::shell::run(links.args(["-brief", "link", "show", "up"]))?;

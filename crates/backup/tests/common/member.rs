@@ -13,6 +13,7 @@ use sempre_net::{
     Authority, Caller, Handler, Identity, IsMember, Link, MEMBER_LIFETIME, PeerServer, RpcError,
     Streamed,
 };
+use sempre_test_support::poll::PATIENCE;
 use std::{
     collections::BTreeSet,
     fs,
@@ -28,8 +29,8 @@ use std::{
 pub const HASTE: RetryPolicy = RetryPolicy {
     tries: 6,
     first_wait: Duration::from_millis(10),
-    connect: Duration::from_secs(2),
-    timeout: Duration::from_secs(2),
+    connect: PATIENCE,
+    timeout: PATIENCE,
     outage: Duration::ZERO,
 };
 

@@ -152,7 +152,10 @@ async fn opens_with_its_key(mut fixture: Fixture) -> Result<()> {
     let mut repository = Repository::open(store.clone(), &fixture.key).await?;
     let new_key = Secret::random();
     repository.rotate(&fixture.key, &new_key).await?;
-    assert!(Repository::open(store.clone(), &fixture.key).await.is_err());
+    assert!(matches!(
+        Repository::open(store.clone(), &fixture.key).await,
+        Err(sempre_backup::Error::WrongKey { .. })
+    ));
     fixture.repository = Repository::open(store, &new_key).await?;
     fixture.put("base/5/1", b"more");
     let later = fixture.back_up().await?;

@@ -127,7 +127,10 @@ async fn transfer_outlasts_an_outage_until_it_is_cancelled() -> Result<()> {
     fixture.put("base/5/1", &noise(1, 300_000));
     let outage = || server.faults([Fault::Busy; 7]);
     outage();
-    assert!(fixture.repository.backups().await.is_err(), "a request does not wait");
+    assert!(
+        matches!(fixture.repository.backups().await, Err(sempre_backup::Error::Store { .. })),
+        "a request does not wait"
+    );
     server.no_faults();
 
     let backup = fixture.back_up().await?;

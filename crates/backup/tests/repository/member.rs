@@ -11,7 +11,7 @@ use crate::common::{
 use anyhow::Result;
 use bytes::Bytes;
 use http::StatusCode;
-use sempre_backup::{DirStore, Error, Remote, Store};
+use sempre_backup::{DirStore, Error, Remote, RetryPolicy, Store};
 use sempre_net::{Authority, Identity, MEMBER_LIFETIME};
 use std::{
     fs,
@@ -170,14 +170,19 @@ async fn restarting_member_is_awaited_and_silent_member_times_out() -> Result<()
     serving.kill().await;
     let error = store.get("a").await.unwrap_err().to_string();
     assert!(error.contains("w1:") && error.contains("read a"), "{error}");
-    let waiting = Remote::new(
-        id("w1"),
-        vec!["127.0.0.1".to_owned()],
-        serving.proxy.port(),
-        serving.tls("m1"),
-        folder,
-        sempre_backup::RetryPolicy { tries: 1_000, first_wait: Duration::from_millis(1), ..HASTE },
-    );
+    let (port, tls) = (serving.proxy.port(), serving.tls("m1"));
+    let remote = |policy| {
+        Remote::new(
+            id("w1"),
+            vec!["127.0.0.1".to_owned()],
+            port,
+            tls.clone(),
+            folder.clone(),
+            policy,
+        )
+    };
+    let waiting =
+        remote(RetryPolicy { tries: 1_000, first_wait: Duration::from_millis(1), ..HASTE });
     let put = tokio::spawn(async move { waiting.put_new("b", bytes("two")).await });
     tokio::time::sleep(Duration::from_millis(300)).await;
     assert!(!put.is_finished());
@@ -185,6 +190,9 @@ async fn restarting_member_is_awaited_and_silent_member_times_out() -> Result<()
     put.await??;
     assert_eq!(store.get("b").await?, bytes("two"));
     // The member receives requests but never answers, like a stopped process.
+    let brief = Duration::from_millis(500);
+    let store = remote(RetryPolicy { connect: brief, timeout: brief, ..HASTE });
+    assert_eq!(store.get("a").await?, bytes("one"));
     serving.proxy.deaf(true);
     let begun = Instant::now();
     assert!(matches!(store.get("a").await, Err(Error::Store { .. })));

@@ -36,10 +36,11 @@ async fn s3_meets_the_store_contract() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn failed_operation_is_retried_a_limited_number_of_times() -> Result<()> {
-    let (_dir, server, _) = s3().await?;
-    let store = S3::new(&server.config(), SHORT_TIMEOUT)?;
+    let (_dir, server, store) = s3().await?;
+    let impatient = S3::new(&server.config(), SHORT_TIMEOUT)?;
     store.put_new("there", bytes("x")).await?;
     for fault in [Fault::Busy, Fault::DoneBusy, Fault::Code(429), Fault::DoneSilent] {
+        let store = if matches!(fault, Fault::DoneSilent) { &impatient } else { &store };
         let key = format!("{fault:?}").replace(['(', ')'], "-");
         // A put whose answer was lost finds what it wrote.
         server.faults([fault]);
@@ -95,8 +96,8 @@ async fn unresponsive_store_times_out() -> Result<()> {
     let begun = Instant::now();
     let error = store.get("x").await.unwrap_err();
     assert!(matches!(error, Error::Store { .. }), "{error}");
-    let longest = SHORT_TIMEOUT.timeout * SHORT_TIMEOUT.tries + Duration::from_secs(2);
-    assert!(begun.elapsed() < longest, "{:?}", begun.elapsed());
+    assert!(server.requests() <= SHORT_TIMEOUT.tries as usize, "{}", server.requests());
+    assert!(begun.elapsed() < HASTE.timeout, "{:?}", begun.elapsed());
     let gone = S3Config { endpoint: Some("http://127.0.0.1:1".to_owned()), ..server.config() };
     let error = S3::new(&gone, HASTE)?.get("x").await.unwrap_err().to_string();
     assert!(error.contains("refused"), "{error}");

@@ -60,7 +60,10 @@ async fn an_alarm_suspends_retention_until_it_is_accepted() -> Result<()> {
     let left = repository.backups().await?;
     assert_eq!(left.iter().map(|b| &b.id).collect::<Vec<_>>(), [&made[4]]);
     assert!(repository.accepted().await?.is_empty(), "its mark went with it");
-    assert!(repository.accept(&made[2]).await.is_err());
+    assert!(matches!(
+        repository.accept(&made[2]).await,
+        Err(sempre_backup::Error::NoBackup { .. })
+    ));
     Ok(())
 }
 

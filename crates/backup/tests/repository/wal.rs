@@ -101,7 +101,10 @@ async fn truncated_partial_yields_its_complete_frames_until_superseded() -> Resu
     let mut flipped = whole.clone();
     flipped[whole.len() - 20] ^= 4;
     fs::write(&file, &flipped)?;
-    assert!(repository.wal_end(timeline, Lsn(0), SEGMENT).await.is_err());
+    assert!(matches!(
+        repository.wal_end(timeline, Lsn(0), SEGMENT).await,
+        Err(sempre_backup::Error::Damaged { .. })
+    ));
     fs::write(&file, &whole)?;
 
     // Another writer begins again at the segment's beginning, and gets less far.
@@ -206,7 +209,10 @@ async fn histories_are_stored_and_conflicts_are_reported() -> Result<()> {
     let repository = repository(&dir).await?;
     repository.put_history(Timeline(2), "1\t0/3000000\tno recovery target\n").await?;
     repository.put_history(Timeline(2), "1\t0/3000000\tno recovery target\n").await?;
-    assert!(repository.put_history(Timeline(2), "1\t0/4000000\tx\n").await.is_err());
+    assert!(matches!(
+        repository.put_history(Timeline(2), "1\t0/4000000\tx\n").await,
+        Err(sempre_backup::Error::Refused(_))
+    ));
     let text = repository.fetch_history(Timeline(2)).await?.unwrap();
     assert!(text.starts_with("1\t0/3000000"));
     assert_eq!(repository.fetch_history(Timeline(3)).await?, None);

@@ -230,7 +230,7 @@ async fn immutable_repository_can_be_fenced_repeatedly() -> Result<()> {
     serving.ahead[0].fetch_add(40 * DAY, Ordering::SeqCst);
     repository.fence(9).await?;
     assert_eq!(fixture.keys("fences/").await?, [fence(8), fence(9)]);
-    assert!(repository.expect_unfenced(8).await.is_err());
+    assert!(matches!(repository.expect_unfenced(8).await, Err(Error::Fenced { below: 9, .. })));
     Ok(())
 }
 

@@ -90,7 +90,7 @@ async fn second_process_cannot_open_the_store() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn three_members_agree_and_any_of_them_can_propose_and_read() {
-    let (cluster, members) = Cluster::with_voters(3).await;
+    let (cluster, members) = Cluster::without_elections(3).await;
     for (n, member) in members.iter().enumerate() {
         let n = n as u64;
         assert_eq!(get(&member.propose(set("k", n)).await.unwrap(), "k"), Some(n));
@@ -149,7 +149,10 @@ async fn partitioned_leader_commits_nothing_and_steps_down() {
     // either. Its state stays readable.
     let (proposed, read) = tokio::join!(old.propose(set("lost", 1)), old.read_barrier());
     assert!(matches!(proposed, Err(ProposeError::TimedOut { .. })), "{proposed:?}");
-    assert!(read.is_err(), "{read:?}");
+    assert!(
+        matches!(read, Err(ProposeError::NoLeader { .. } | ProposeError::TimedOut { .. })),
+        "{read:?}"
+    );
     assert_eq!(get(&old.record().borrow(), "lost"), None);
 
     let new = leader(&rest).await;
@@ -210,7 +213,7 @@ async fn a_one_way_cut_from_the_leader_ends_in_one_leader() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn lost_response_is_retried_and_the_command_applied_once() {
-    let (cluster, members) = Cluster::with_voters(3).await;
+    let (cluster, members) = Cluster::without_elections(3).await;
     let leader = leader(&members).await;
     let follower = others(&members, &leader)[0].clone();
     let version = leader.record().borrow().version;
@@ -260,7 +263,11 @@ async fn two_members_need_each_other() {
     members[1].propose(set("k", 1)).await.unwrap();
     cluster.net.cut(&[1], &[2]);
     let (one, two) = tokio::join!(members[0].propose(set("k", 2)), members[1].read_barrier());
-    assert!(one.is_err() && two.is_err(), "{one:?} {two:?}");
+    for result in [one, two] {
+        let lacks_majority =
+            matches!(result, Err(ProposeError::NoLeader { .. } | ProposeError::TimedOut { .. }));
+        assert!(lacks_majority, "{result:?}");
+    }
     cluster.net.heal();
     leader(&members).await;
     members[0].propose(set("k", 3)).await.unwrap();
@@ -310,7 +317,7 @@ async fn voters_and_learners_can_be_added_and_removed() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn lagging_member_receives_a_snapshot() {
-    let (cluster, mut members) = Cluster::with_voters(3).await;
+    let (cluster, mut members) = Cluster::without_elections(3).await;
     let leader_ = leader(&members).await;
     let away = others(&members, &leader_)[0].clone();
     members.retain(|m| m.node() != away.node());
@@ -386,7 +393,7 @@ async fn call_to_an_old_node_id_or_with_a_bad_body_is_rejected() {
             break call;
         }
         assert!(Instant::now() < until, "nothing was sent");
-        tokio::task::yield_now().await;
+        tokio::time::sleep(Duration::from_millis(5)).await;
     };
     let refused = member.serve(kind, &body).await;
     assert_eq!(refused, Err(ServeError::WrongNode { wanted: 9, here: 1 }));

@@ -140,11 +140,15 @@ impl Net {
 pub struct Cluster {
     pub net: Net,
     dir: tempfile::TempDir,
+    election_min_ms: u64,
 }
 
 impl Cluster {
     pub fn new() -> Self {
-        Self { net: Net::default(), dir: tempfile::tempdir().unwrap() }
+        // In memory, because a sync on a busy disk takes longer than an election timeout.
+        let dir = tempfile::tempdir_in("/dev/shm").unwrap();
+        // Shorter than the default, to keep the tests short.
+        Self { net: Net::default(), dir, election_min_ms: 300 }
     }
 
     pub fn dir(&self, node: NodeId) -> PathBuf {
@@ -156,11 +160,10 @@ impl Cluster {
     }
 
     pub async fn start_in(&self, dir: &Path, node: NodeId) -> Arc<RaftConsensus> {
-        // Half the default timeouts, to keep the tests short.
         let config = ConsensusConfig {
-            heartbeat_ms: 100,
-            election_min_ms: 300,
-            election_max_ms: 600,
+            heartbeat_ms: (self.election_min_ms / 3).min(200),
+            election_min_ms: self.election_min_ms,
+            election_max_ms: 2 * self.election_min_ms,
             ..ConsensusConfig::new(dir, node)
         };
         let opened = RaftConsensus::open(config, self.net.end(node)).await;
@@ -176,7 +179,15 @@ impl Cluster {
 
     /// A cluster of nodes 1 to `size`, all voters.
     pub async fn with_voters(size: NodeId) -> (Self, Vec<Arc<RaftConsensus>>) {
-        let cluster = Self::new();
+        Self::formed(Self::new(), size).await
+    }
+
+    /// Like [`Self::with_voters`], for a test in which node 1 must stay the leader.
+    pub async fn without_elections(size: NodeId) -> (Self, Vec<Arc<RaftConsensus>>) {
+        Self::formed(Self { election_min_ms: 60_000, ..Self::new() }, size).await
+    }
+
+    async fn formed(cluster: Self, size: NodeId) -> (Self, Vec<Arc<RaftConsensus>>) {
         let mut members = vec![cluster.start(1).await];
         members[0].form().await.unwrap();
         for node in 2..=size {

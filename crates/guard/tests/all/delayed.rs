@@ -1,10 +1,10 @@
 //! A guard that gets no CPU time at the deadline, as on a busy machine.
 
-use crate::common::{Home, WITHIN, alive, descendants, until, wait};
+use crate::common::{BRIEF, Home, WITHIN, alive, descendants, until, wait};
 use nix::{errno::Errno, libc, sys::wait::waitpid, unistd::Pid};
 use sempre_guard::{GuardClient, Lease, SOCKET_NAME, boot_now};
 use sempre_model::Generation;
-use std::{os::unix::net::UnixStream, process::Child, ptr::null_mut, time::Duration};
+use std::{os::unix::net::UnixStream, process::Child, ptr::null_mut};
 
 fn ptrace(request: libc::c_uint, pid: i32) -> nix::Result<()> {
     // SAFETY: the requests of this file read and write no memory.
@@ -26,7 +26,7 @@ async fn suspend_past_the_deadline(home: &Home) -> (Child, GuardClient, i32) {
     let database = descendants(guard);
 
     ptrace(libc::PTRACE_SEIZE, guard).unwrap();
-    let deadline = boot_now().after(Duration::from_millis(1500));
+    let deadline = boot_now().after(BRIEF);
     client.arm(Lease { generation: Generation(1), deadline }, WITHIN).await.unwrap();
     ptrace(libc::PTRACE_INTERRUPT, guard).unwrap();
     waitpid(Pid::from_raw(guard), None).unwrap();

@@ -1,8 +1,10 @@
 //! The guard with a real PostgreSQL.
 
-use crate::common::{Home, WITHIN, alive, descendants, guards_of, signal, stat, until, wait};
+use crate::common::{
+    BRIEF, Home, WITHIN, alive, descendants, guards_of, signal, stat, until, wait,
+};
 use sempre_guard::{
-    GuardClient, Lease, RefusalCode, Request, StopMode, boot_now, orphaned_processes,
+    GuardClient, GuardError, Lease, RefusalCode, Request, StopMode, boot_now, orphaned_processes,
 };
 use sempre_model::Generation;
 use std::time::Duration;
@@ -41,7 +43,7 @@ async fn lease_expiry_kills_every_process() {
             signal(tree[0], "STOP");
         }
 
-        let lease = lease(1, Duration::from_secs(1));
+        let lease = lease(1, BRIEF);
         client.arm(lease, WITHIN).await.unwrap();
         let status = wait(&client, |s| s.postmaster.is_none()).await;
         let took = boot_now().since(lease.deadline);
@@ -69,7 +71,7 @@ async fn killing_the_guard_kills_the_database() {
 
     signal(guard, "KILL");
     wait(&client, |s| !s.connected).await;
-    assert!(client.reload(WITHIN).await.is_err());
+    assert!(matches!(client.reload(WITHIN).await, Err(GuardError::Disconnected { .. })));
     // No agent and no other guard is needed for this.
     until("the postmaster died with its guard", || !alive(postmaster)).await;
     until("the supervisor killed the backends", || !alive(busy)).await;
@@ -182,7 +184,7 @@ async fn a_paused_guard_does_not_prolong_the_lease() {
     let status = client.start(home.postgres(), WITHIN).await.unwrap();
     let (guard, postmaster) = (status.guard_pid, status.postmaster.unwrap().pid);
     let busy = busy_backend(&home).await;
-    let lease = lease(1, Duration::from_millis(1500));
+    let lease = lease(1, BRIEF);
     client.arm(lease, WITHIN).await.unwrap();
     signal(guard, "STOP");
 
@@ -205,7 +207,7 @@ async fn resumed_guard_enforces_lease_before_reading_requests() {
     let status = client.start(home.postgres(), WITHIN).await.unwrap();
     let (guard, postmaster) = (status.guard_pid, status.postmaster.unwrap().pid);
     home.connect().await;
-    let short = lease(1, Duration::from_millis(1500));
+    let short = lease(1, BRIEF);
     client.arm(short, WITHIN).await.unwrap();
     signal(stat(guard).unwrap().0, "STOP");
     signal(guard, "STOP");

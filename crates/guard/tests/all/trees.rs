@@ -1,6 +1,8 @@
 //! The guard with misbehaving process trees and clients.
 
-use crate::common::{Home, WITHIN, alive, descendants, guards_of, signal, stat, until, wait};
+use crate::common::{
+    BRIEF, Home, WITHIN, alive, descendants, guards_of, signal, stat, until, wait,
+};
 use sempre_guard::{
     EXIT_LOCKED, GuardClient, GuardError, Lease, RefusalCode, Request, SpawnBinary, StopMode,
     boot_now,
@@ -46,8 +48,11 @@ async fn process_tree_that_ignores_signals_is_killed() {
 async fn reload_does_not_end_a_server_that_has_no_signal_handler_yet() {
     let home = Home::new();
     let client = home.client().await;
-    client.start(home.shell("sleep 1; exit 7"), WITHIN).await.unwrap();
+    let reloaded = home.path().join("reloaded");
+    let script = format!("until [ -e {} ]; do sleep 0.01; done; exit 7", reloaded.display());
+    client.start(home.shell(&script), WITHIN).await.unwrap();
     client.reload(WITHIN).await.unwrap();
+    std::fs::write(reloaded, "").unwrap();
     let exit = wait(&client, |s| s.nothing_runs()).await.last_exit.unwrap();
     assert_eq!((exit.code, exit.signal), (Some(7), None));
 }
@@ -61,7 +66,7 @@ async fn forking_process_tree_is_killed() {
         exec sleep 1000";
     let guard = client.start(home.shell(script), WITHIN).await.unwrap().guard_pid;
     until("it forks", || descendants(guard).len() > 50).await;
-    let deadline = boot_now().after(Duration::from_millis(300));
+    let deadline = boot_now().after(BRIEF);
     client.arm(Lease { generation: Generation(1), deadline }, WITHIN).await.unwrap();
     wait(&client, |s| s.nothing_runs()).await;
     println!("measured: forking tree, deadline to all gone: {:?}", boot_now().since(deadline));
@@ -312,7 +317,7 @@ async fn hung_disk_does_not_delay_the_kill() {
     let fenced = client.fence(Generation(1), Duration::from_millis(200)).await;
     assert!(fenced.is_err(), "a fence was called durable on a disk that hangs: {fenced:?}");
 
-    let deadline = boot_now().after(Duration::from_millis(500));
+    let deadline = boot_now().after(BRIEF);
     client.arm(Lease { generation: Generation(1), deadline }, WITHIN).await.unwrap();
     let status = wait(&client, |s| s.nothing_runs()).await;
     assert!(status.last_exit.unwrap().by_lease && !status.fence_saved);

@@ -19,6 +19,8 @@ use tempfile::TempDir;
 
 /// A generous timeout, so that a loaded host does not fail a test.
 pub const WITHIN: Duration = Duration::from_secs(20);
+/// A lease that must expire, but not before the guard has accepted it.
+pub const BRIEF: Duration = Duration::from_secs(2);
 
 pub struct Home {
     pub dir: TempDir,

@@ -152,7 +152,8 @@ impl Postgres {
         let deadline = Instant::now() + Duration::from_secs(20);
         // The server may have exited already.
         let _ = postmaster.signal(Signal::SIGQUIT);
-        while Path::new(&format!("/proc/{}", postmaster.pid)).exists() && Instant::now() < deadline {
+        while Path::new(&format!("/proc/{}", postmaster.pid)).exists() && Instant::now() < deadline
+        {
             thread::sleep(Duration::from_millis(20));
         }
         let _ = postmaster.signal(Signal::SIGKILL);

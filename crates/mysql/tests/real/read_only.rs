@@ -31,10 +31,8 @@ async fn closes_in_time(installation: Installation) {
         .expect("the change waits for the statement")
         .unwrap();
     assert!(update.await.unwrap().is_err(), "the client was not disconnected");
-    assert!(
-        client().await.run(["INSERT INTO t.w VALUES (2)"]).await.is_err(),
-        "the server is writable"
-    );
+    let refused = client().await.run(["INSERT INTO t.w VALUES (2)"]).await.unwrap_err();
+    assert!(refused.to_string().contains("read-only"), "{refused}");
 }
 
 #[tokio::test]

@@ -3,10 +3,7 @@
 use crate::servers::{ADMIN, Server, WITHIN, mysql, sync, temp_dir, until};
 use sempre_model::Generation;
 use sempre_mysql::{Recovery, ReplicationState, Upstream};
-use std::{
-    path::Path,
-    time::{Duration, Instant},
-};
+use std::path::Path;
 use tokio::{
     io::{self, AsyncReadExt},
     net::{TcpListener, TcpStream},
@@ -51,17 +48,15 @@ async fn a_standby_stops_without_waiting_for_a_primary_that_is_lost() {
     let a = Server::first(root.path()).await;
     let b = a.standby_of(root.path(), "b", 2, true).await;
     let mut session = b.session().await;
-    // An uninterrupted stop always takes a second, so one faster stop is proof enough.
-    until("it stops sooner", async || {
-        let (upstream, _) = stalling_proxy(&a, u64::MAX).await;
-        b.instance.follow(&mut session, ADMIN, &upstream, WITHIN).await.unwrap();
-        until("it streams", async || session.link().await.unwrap() == ReplicationState::Streams)
-            .await;
-        let began = Instant::now();
-        session.stop_receiving().await.unwrap();
-        began.elapsed() < Duration::from_secs(1)
-    })
-    .await;
+    let (upstream, _) = stalling_proxy(&a, u64::MAX).await;
+    b.instance.follow(&mut session, ADMIN, &upstream, WITHIN).await.unwrap();
+    until("it streams", async || session.link().await.unwrap() == ReplicationState::Streams).await;
+    // An uninterrupted stop waits this long for the primary's greeting.
+    session.run(["SET GLOBAL rpl_semi_sync_slave_kill_conn_timeout = 600"]).await.unwrap();
+    timeout(WITHIN, session.stop_receiving())
+        .await
+        .expect("the stop waits for the primary")
+        .unwrap();
     assert_eq!(session.link().await.unwrap(), ReplicationState::Off);
 
     b.follow(&mut session, &a, true).await;

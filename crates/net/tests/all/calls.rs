@@ -206,7 +206,10 @@ async fn slow_call_does_not_fail_the_path() {
         }
     };
     let (slow, ()) = tokio::join!(slow, others);
-    assert!(slow.is_err());
+    assert!(
+        slow.as_ref().is_err_and(|error| error.to_string().contains("no answer within")),
+        "{slow:?}"
+    );
     assert!(peers.paths(b.name())[0].connected);
     // The call completed although its caller timed out.
     b.answers.go_on.notify_one();
@@ -231,7 +234,8 @@ async fn calls_follow_member_restart_and_address_change() {
 
     b.member.paths = cluster.member("elsewhere").member.paths;
     let _server = b.listen(&[0, 1]).await;
-    assert!(peers.call(b.name(), "echo", "x".into(), PATIENCE).await.is_err());
+    let error = peers.call(b.name(), "echo", "x".into(), PATIENCE).await.unwrap_err();
+    assert!(matches!(error, CallError::Unreachable { .. }), "{error}");
     peers.set_members([&b.member]);
     assert_eq!(peers.call(b.name(), "echo", "x".into(), PATIENCE).await.unwrap(), "x");
     peers.set_members([]);

@@ -68,7 +68,8 @@ async fn clients_connect_only_while_admitted() -> Result<()> {
         settings.admitted = false;
         server.reconfigure(&session, &settings).await?;
         until("clients are refused", async || Ok(!server.instance.admits_clients().await)).await?;
-        assert!(client(&server, "app").await.is_err());
+        let refused = client(&server, "app").await.err().context("the client was admitted")?;
+        assert!(format!("{refused:?}").contains("pg_hba.conf"), "{refused:?}");
         settings.admitted = true;
         server.reconfigure(&session, &settings).await?;
         until("clients are let in", async || Ok(server.instance.admits_clients().await)).await?;

@@ -118,9 +118,8 @@ async fn many_tables_delay_no_statement_and_lose_no_last_value_silently() {
     let lists = "(select count(*) from information_schema.processlist \
         where info like 'SET STATEMENT max_statement_time=600%')";
     admin.until(lists).await;
-    let began = std::time::Instant::now();
     other.run("call d.nothing()").await;
-    assert!(began.elapsed().as_secs() < 1, "the statement waited for {:?}", began.elapsed());
+    assert_eq!(admin.value(lists).await, "1", "the statement waited for the list");
     admin.until(&format!("({lists} = 0)")).await;
     switch_over(&routed, &mut admin, server.target()).await;
     let answer = user.value("1").await;

@@ -86,7 +86,8 @@ async fn lost_statement_runs_again() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn running_statement_is_rolled_back_and_retried() {
-    const SLOW: &str = "insert into t select 4 from pg_sleep(1.5)";
+    const SLOW: &str = "insert into t select 4 \
+        from pg_sleep(case current_setting('cluster_name') when 'first' then 600 else 0 end)";
     for extended in [false, true] {
         let cluster = cluster().await;
         let slow = sent(&cluster, extended, SLOW).await;
@@ -116,7 +117,8 @@ async fn command_tag_is_withheld_until_commit_succeeds() {
             Err(error) => assert_eq!(error.code(), Some(&SqlState::UNIQUE_VIOLATION)),
         }
     }
-    assert!(client.batch_execute("insert into once values (1)").await.is_err());
+    let error = client.batch_execute("insert into once values (1)").await.unwrap_err();
+    assert_eq!(error.code(), Some(&SqlState::UNIQUE_VIOLATION));
     // A cancel request reaches the running statement.
     let token = client.cancel_token();
     let slow = "insert into t select 5 from pg_sleep(600)";

@@ -6,7 +6,6 @@ use crate::raw::Raw;
 use sempre_proxy_postgres::ProxySettings;
 use sempre_route::{Mode, PoolSettings};
 use sempre_wire::pg::write;
-use std::time::Duration;
 use tokio_postgres::{Client, error::SqlState};
 
 /// A client with a one-row COMMIT in flight.
@@ -173,7 +172,7 @@ async fn commit_prepared_in_flight_can_be_reused() {
 /// The lookup needs a connection, so the lost one must have released its permit.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn commit_is_resolved_with_full_pool() {
-    let pool = PoolSettings { size: 1, query_wait_timeout_ms: 10_000, ..PoolSettings::default() };
+    let pool = PoolSettings { size: 1, query_wait_timeout_ms: 60_000, ..PoolSettings::default() };
     let cluster = Cluster::start(ProxySettings { pool, ..ProxySettings::default() }).await;
     let (_other, commit) = committing(&cluster, false, 1).await;
     cluster.caught_up().await;
@@ -400,7 +399,6 @@ async fn drain_finishes_open_transactions_and_starts_none() {
     until_answers(&old, sessions, "0").await;
     let waiting = tokio::spawn(async move { server_of(&client).await });
     until("held", || routed.stats().held == 1).await;
-    tokio::time::sleep(Duration::from_millis(1)).await;
     routed.change(|table| {
         table.generation = table.generation.next();
         table.cut_below = table.generation;

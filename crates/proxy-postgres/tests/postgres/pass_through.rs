@@ -1,8 +1,8 @@
 //! Pass-through routing: clients are held, verified, routed and disconnected.
 
 use crate::common::*;
-use sempre_test_support::process::{self, Signal};
 use sempre_route::{Limits, Mode};
+use sempre_test_support::process::{self, Signal};
 use std::sync::{Arc, atomic::Ordering::SeqCst};
 use tokio_postgres::error::SqlState;
 

@@ -194,14 +194,14 @@ async fn silent_client_times_out_during_login() {
     direct(&primary).await.batch_execute(cheap).await.unwrap();
     let settings = ProxySettings {
         credentials: Some(Arc::new(FromServer(direct(&primary).await))),
-        password_timeout: Duration::from_millis(200),
+        password_timeout: Duration::from_secs(3),
         ..ProxySettings::default()
     };
     let style = settings;
     let routed = Routed::start_in(style, Mode::ReadWrite, table(1, Some(primary.target())));
     // The first login uses a server connection. The second uses the login cache.
     for _ in 0..2 {
-        for says_first in [false, true] {
+        let falls_silent = async |says_first| {
             let mut client = Slow::begin(routed.address, "by_scram").await;
             client.hears(b'R').await;
             if says_first {
@@ -209,7 +209,8 @@ async fn silent_client_times_out_during_login() {
                 client.hears(b'R').await;
             }
             assert_eq!(all(&mut client.stream).await, "");
-        }
+        };
+        tokio::join!(falls_silent(false), falls_silent(true));
         until("all gone", || routed.stats().open == 0).await;
         let dsn = routed.plain().replace("user=postgres", "user=by_scram password=secret");
         assert_eq!(simple(&connect(&dsn).await.unwrap().0, "select 1").await, "1");

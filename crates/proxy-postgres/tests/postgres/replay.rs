@@ -10,16 +10,16 @@ use tokio::{
 };
 use tokio_postgres::{Client, error::SqlState};
 
-const SLOW: &str = "insert into again select 1 from pg_sleep(0.7)";
+/// At first, this statement outlasts the test on the old server, and does not wait on the new one.
+const SLOW: &str = "insert into again select 1 from pause, pg_sleep(seconds)";
 
 async fn start() -> (Arc<Pair>, Routed) {
     let pair = tokio::task::spawn_blocking(pair).await.unwrap();
-    for server in [&pair.old, &pair.new] {
-        let admin = direct(server).await;
-        admin
-            .batch_execute("drop table if exists again; create table again (a int)")
-            .await
-            .unwrap();
+    for (server, seconds) in [(&pair.old, 600), (&pair.new, 0)] {
+        let tables = format!(
+            "drop table if exists again, pause; create table again (a int); create table pause as select {seconds} as seconds"
+        );
+        direct(server).await.batch_execute(&tables).await.unwrap();
     }
     let routed = Routed::proxy(table(1, Some(pair.old.target())));
     (pair, routed)
@@ -96,6 +96,11 @@ async fn first_statement_of_transaction_is_replayed_on_new_primary() {
     client.batch_execute("commit").await.unwrap();
     assert_eq!((rows(&pair.old).await, rows(&pair.new).await), ("0".into(), "1".into()));
     // There is no second replay, because the statement may be what crashes the servers.
+    direct(&pair.new).await.batch_execute("update pause set seconds = 600").await.unwrap();
+    let end_first = format!(
+        "select count(pg_terminate_backend(pid)) from pg_stat_activity where query = '{SLOW}'"
+    );
+    until_answers(&direct(&pair.old).await, &end_first, "0").await;
     let slow = running(&routed, true, false).await;
     until_running(&pair.new, SLOW).await;
     moves_to(&routed, &pair.old);

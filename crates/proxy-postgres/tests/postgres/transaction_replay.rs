@@ -174,7 +174,8 @@ async fn statement_that_ran_into_its_timeout_does_not_run_again() {
     let shop = Shop::open(PoolMode::Off).await;
     shop.run("begin; savepoint s").await;
     let slow = "set local statement_timeout = 50; select pg_sleep(600)";
-    shop.client.batch_execute(slow).await.unwrap_err();
+    let error = shop.client.batch_execute(slow).await.unwrap_err();
+    assert_eq!(error.code(), Some(&SqlState::QUERY_CANCELED));
     shop.run("rollback to s").await;
     shop.fail_over();
     shop.assert_lost(ReplayFailure::Excluded).await;

@@ -10,7 +10,7 @@ use crate::{
 use sempre_model::Engine;
 use sempre_test_support::file_system::FileSystem;
 use std::{
-    fs::{self, File, OpenOptions},
+    fs::{self, OpenOptions},
     io::{Read, Seek, SeekFrom, Write},
     os::unix::fs::{PermissionsExt, chown},
     path::{Path, PathBuf},

@@ -65,10 +65,7 @@ impl Writer {
         host.sh("mount plain mnt");
         let script = "for n in $(seq 99999); do
             echo $n >>mnt/numbers; sync mnt/numbers; echo $n; sleep 0.05; done";
-        let writer = Self {
-            disk: mounted(host).unwrap(),
-            process: host.spawn("writer", script),
-        };
+        let writer = Self { disk: mounted(host).unwrap(), process: host.spawn("writer", script) };
         writer.until_it_writes();
         writer
     }

@@ -1,6 +1,6 @@
 //! A real Linux guest: it is backed up while it runs, and boots from the backup.
 
-use super::{Signal, Host, Process, QEMU, instant};
+use super::{Host, Process, QEMU, Signal, instant};
 
 /// The guest's first process. With `work=1`, it counts on its disk forever.
 const INIT: &str = r#"#!/bin/busybox sh

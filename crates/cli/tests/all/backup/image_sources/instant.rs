@@ -1,6 +1,6 @@
 //! `restore --images --instant`.
 
-use super::{Signal, Host, Process};
+use super::{Host, Process, Signal};
 use std::{
     fs::{self, File},
     os::unix::fs::FileExt,

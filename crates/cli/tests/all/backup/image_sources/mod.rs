@@ -44,7 +44,8 @@ struct Stopped(Vec<process::Process>);
 impl Stopped {
     fn new(pids: &[u32]) -> Self {
         assert!(!pids.is_empty());
-        let all = Self(pids.iter().map(|pid| process::Process::open(*pid as i32).unwrap()).collect());
+        let all =
+            Self(pids.iter().map(|pid| process::Process::open(*pid as i32).unwrap()).collect());
         all.signal(Signal::SIGSTOP);
         all
     }

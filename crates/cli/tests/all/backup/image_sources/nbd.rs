@@ -1,6 +1,6 @@
 //! qcow2 images that `qemu-nbd` exports.
 
-use super::{Stopped, Signal, Host, Process};
+use super::{Host, Process, Signal, Stopped};
 use crate::common::until;
 use std::{fs, os::unix::net::UnixStream};
 
