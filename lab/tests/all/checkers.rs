@@ -95,18 +95,22 @@ fn violated_invariants(careless: bool, statement: &str) -> BTreeSet<usize> {
     .unwrap()
 }
 
-#[test]
-#[ignore = "needs root: makes network namespaces"]
-fn history_without_replay_violates_no_invariant() {
-    assert_eq!(violated_invariants(false, "select 1"), BTreeSet::new());
-}
+mod full {
+    use super::*;
 
-#[test]
-#[ignore = "needs root: makes network namespaces"]
-fn history_reveals_a_careless_replay_a_repeated_update_and_a_rewound_sequence() {
-    let damage = "update accounts set balance = balance + 1 where id = 0; \
-                  select setval('orders_id_seq', 1)";
-    let found = violated_invariants(true, damage);
-    // The careless clients change ids and repeat excluded statements.
-    assert!(found.is_superset(&BTreeSet::from([1, 3, 5, 6])), "{found:?}");
+    #[test]
+    #[ignore = "needs root: makes network namespaces"]
+    fn history_without_replay_violates_no_invariant() {
+        assert_eq!(violated_invariants(false, "select 1"), BTreeSet::new());
+    }
+
+    #[test]
+    #[ignore = "needs root: makes network namespaces"]
+    fn history_reveals_a_careless_replay_a_repeated_update_and_a_rewound_sequence() {
+        let damage = "update accounts set balance = balance + 1 where id = 0; \
+                      select setval('orders_id_seq', 1)";
+        let found = violated_invariants(true, damage);
+        // The careless clients change ids and repeat excluded statements.
+        assert!(found.is_superset(&BTreeSet::from([1, 3, 5, 6])), "{found:?}");
+    }
 }

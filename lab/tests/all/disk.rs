@@ -28,27 +28,6 @@ fn a_full_disk_takes_nothing_until_it_is_emptied() {
 
 #[test]
 #[ignore = "needs root: mounts a file system"]
-fn failed_disk_refuses_writes_to_open_files_and_keeps_synced_data() {
-    let root = std::env::temp_dir().join(format!("sl{}x0-failed", std::process::id()));
-    let disk = Disk::new(&root.join("disk"), 64 << 20).unwrap();
-    let path = disk.path().join("file");
-    for (is_read_only, expected) in [(true, Errno::ROFS), (false, Errno::IO)] {
-        let mut file = File::create(&path).unwrap();
-        file.write_all(b"synced").unwrap();
-        file.sync_all().unwrap();
-        let failed = if is_read_only { disk.turn_read_only() } else { disk.shut_down() };
-        failed.unwrap();
-        let error = file.write_all(b"more").unwrap_err();
-        assert_eq!(Errno::from_io_error(&error), Some(expected));
-        disk.repair().unwrap();
-        assert_eq!(fs::read(&path).unwrap(), b"synced");
-    }
-    drop(disk);
-    fs::remove_dir_all(root).unwrap();
-}
-
-#[test]
-#[ignore = "needs root: mounts a file system"]
 fn frozen_disk_is_thawed_and_the_image_of_another_disk_is_refused() {
     let root = std::env::temp_dir().join(format!("sl{}x0-frozen", std::process::id()));
     let disk = Disk::new(&root.join("disk"), 16 << 20).unwrap();
@@ -65,4 +44,29 @@ fn frozen_disk_is_thawed_and_the_image_of_another_disk_is_refused() {
     drop(freeze().unwrap());
     drop(disk);
     fs::remove_dir_all(root).unwrap();
+}
+
+mod full {
+    use super::*;
+
+    #[test]
+    #[ignore = "needs root: mounts a file system"]
+    fn failed_disk_refuses_writes_to_open_files_and_keeps_synced_data() {
+        let root = std::env::temp_dir().join(format!("sl{}x0-failed", std::process::id()));
+        let disk = Disk::new(&root.join("disk"), 64 << 20).unwrap();
+        let path = disk.path().join("file");
+        for (is_read_only, expected) in [(true, Errno::ROFS), (false, Errno::IO)] {
+            let mut file = File::create(&path).unwrap();
+            file.write_all(b"synced").unwrap();
+            file.sync_all().unwrap();
+            let failed = if is_read_only { disk.turn_read_only() } else { disk.shut_down() };
+            failed.unwrap();
+            let error = file.write_all(b"more").unwrap_err();
+            assert_eq!(Errno::from_io_error(&error), Some(expected));
+            disk.repair().unwrap();
+            assert_eq!(fs::read(&path).unwrap(), b"synced");
+        }
+        drop(disk);
+        fs::remove_dir_all(root).unwrap();
+    }
 }

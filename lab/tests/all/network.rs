@@ -144,21 +144,25 @@ async fn round_trips(topology: &Topology, to: &str) -> anyhow::Result<Vec<Durati
     .await
 }
 
-#[test]
-#[ignore = "needs root: makes network namespaces"]
-fn only_packets_between_distant_zones_are_delayed_and_lost() {
-    scope::run(async {
-        let topology = Topology::in_zones(5)?;
-        assert_eq!(topology.zone_of("h1"), ["h1", "h2"]);
-        assert!(arrives(&topology, "h1", "h3", Net::A).await);
-        topology.distance()?.set_distant(true);
-        let (near, far) =
-            (round_trips(&topology, "h2").await?, round_trips(&topology, "h3").await?);
-        let fastest = |times: &[Duration]| times.iter().min().unwrap().as_millis();
-        println!("{} returned, in {} ms or more", far.len(), fastest(&far));
-        assert!(fastest(&near) < 20 && fastest(&far) >= 60);
-        assert!((900..1_000).contains(&far.len()), "{}", far.len());
-        Ok(())
-    })
-    .unwrap();
+mod full {
+    use super::*;
+
+    #[test]
+    #[ignore = "needs root: makes network namespaces"]
+    fn only_packets_between_distant_zones_are_delayed_and_lost() {
+        scope::run(async {
+            let topology = Topology::in_zones(5)?;
+            assert_eq!(topology.zone_of("h1"), ["h1", "h2"]);
+            assert!(arrives(&topology, "h1", "h3", Net::A).await);
+            topology.distance()?.set_distant(true);
+            let (near, far) =
+                (round_trips(&topology, "h2").await?, round_trips(&topology, "h3").await?);
+            let fastest = |times: &[Duration]| times.iter().min().unwrap().as_millis();
+            println!("{} returned, in {} ms or more", far.len(), fastest(&far));
+            assert!(fastest(&near) < 20 && fastest(&far) >= 60);
+            assert!((900..1_000).contains(&far.len()), "{}", far.len());
+            Ok(())
+        })
+        .unwrap();
+    }
 }

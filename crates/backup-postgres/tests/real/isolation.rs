@@ -79,24 +79,28 @@ async fn copy_ignores_paths_commands_and_subscriptions_of_the_backup() -> Result
     Ok(())
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn recovery_follows_limits_that_were_raised_after_the_backup() -> Result<()> {
-    let root = temp_dir();
-    let mut server = Server::new(root.path(), "a").await;
-    let mut settings = server.primary_settings();
-    let session = server.start(&settings).await?;
-    let rig = Rig::of(&server).await?;
-    let archiver = rig.archive_local(&server);
-    run(&session, "create table t (i int)").await?;
-    rig.back_up(&server).await?;
-    drop((session, archiver));
-    server.stop();
-    settings.parameters.insert("max_prepared_transactions".into(), "5".into());
-    let session = server.start(&settings).await?;
-    let mut archiver = rig.archive_local(&server);
-    ask(&server, "begin; insert into t values (1); prepare transaction 'one'").await?;
-    archiver.until(session.flush_lsn().await?).await?;
-    let (_, copy) = rig.restored("copy", TargetPoint::Latest, "commit prepared 'one'").await?;
-    assert_eq!(ask(&copy, "select count(*) from t").await?, "1");
-    Ok(())
+mod full {
+    use super::*;
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn recovery_follows_limits_that_were_raised_after_the_backup() -> Result<()> {
+        let root = temp_dir();
+        let mut server = Server::new(root.path(), "a").await;
+        let mut settings = server.primary_settings();
+        let session = server.start(&settings).await?;
+        let rig = Rig::of(&server).await?;
+        let archiver = rig.archive_local(&server);
+        run(&session, "create table t (i int)").await?;
+        rig.back_up(&server).await?;
+        drop((session, archiver));
+        server.stop();
+        settings.parameters.insert("max_prepared_transactions".into(), "5".into());
+        let session = server.start(&settings).await?;
+        let mut archiver = rig.archive_local(&server);
+        ask(&server, "begin; insert into t values (1); prepare transaction 'one'").await?;
+        archiver.until(session.flush_lsn().await?).await?;
+        let (_, copy) = rig.restored("copy", TargetPoint::Latest, "commit prepared 'one'").await?;
+        assert_eq!(ask(&copy, "select count(*) from t").await?, "1");
+        Ok(())
+    }
 }

@@ -177,46 +177,6 @@ async fn backup_taken_at_any_point_of_a_collection_is_complete() -> Result<()> {
     Ok(())
 }
 
-/// A writer is announced and copies at any point of a collection. All other backups are forgotten,
-/// and it publishes afterwards. The collector's clock is far ahead, so no object is protected by
-/// its age.
-#[tokio::test(flavor = "multi_thread")]
-async fn a_writer_that_begins_at_any_point_of_a_collection_and_publishes_after_it() -> Result<()> {
-    for late in [false, true] {
-        let mut published = 0;
-        for at in 0.. {
-            let (mut fixture, first, second) = two().await?;
-            change(&fixture, 4);
-            fixture.now += 3_600_000;
-            let begun = Arc::new(Mutex::new(None));
-            let (repository, slot) = (fixture.repository.clone(), begun.clone());
-            let (data, now) = (fixture.data(), fixture.now);
-            let wrapped = Wrapped::before(fixture.repository.store.clone(), at, async move {
-                let writer = Writer::announce_of(&repository, now, true, None).await.unwrap();
-                *slot.lock().unwrap() = Some(copy(writer, &data, now).await.unwrap());
-                repository.forget(&first.id).await.unwrap();
-                repository.forget(&second.id).await.unwrap();
-            });
-            let through = fixture.through(wrapped.clone()).await?;
-            through.collect(if late { long_after() } else { real_now() }).await?;
-            let Some((writing, backup)) = begun.lock().unwrap().take() else { break };
-            match writing.publish(backup).await {
-                Ok(backup) => {
-                    fixture
-                        .expected
-                        .insert(backup.id.clone(), crate::common::tree(&fixture.data()));
-                    fixture.check(&backup).await?;
-                    published += 1;
-                }
-                Err(Error::Revoked { .. }) if late => {}
-                Err(other) => anyhow::bail!("call {at}: {other}"),
-            }
-        }
-        assert!(published > 5, "{published}");
-    }
-    Ok(())
-}
-
 #[tokio::test(flavor = "multi_thread")]
 async fn a_writer_keeps_its_parent_though_that_is_forgotten() -> Result<()> {
     at_every_point(
@@ -269,49 +229,6 @@ async fn of_publishing_and_revoking_exactly_one_wins() -> Result<()> {
     .await?;
     let (published, revoked) = *outcomes.lock().unwrap();
     assert!(published > 0 && revoked > 0, "both were seen: {published}, {revoked}");
-    Ok(())
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn collection_at_any_point_of_a_backup_is_safe() -> Result<()> {
-    // Before each store call of a writer, all backups are forgotten and collected.
-    for late in [false, true] {
-        for at in 0.. {
-            let (mut fixture, first, second) = two().await?;
-            change(&fixture, 4);
-            let repository = fixture.repository.clone();
-            let wrapped = Wrapped::before(fixture.repository.store.clone(), at, async move {
-                repository.forget(&first.id).await.unwrap();
-                repository.forget(&second.id).await.unwrap();
-                let now = if late { long_after() } else { real_now() };
-                let plan = repository.collect(now).await.unwrap();
-                assert!(plan.blocked.is_empty());
-            });
-            let through = fixture.through(wrapped.clone()).await?;
-            fixture.now += 3_600_000;
-            let written = async {
-                let writer = Writer::announce_of(&through, fixture.now, true, None).await?;
-                write(writer, &fixture.data(), fixture.now).await
-            };
-            let written = written.await;
-            let ended = wrapped.calls() <= at;
-            match written {
-                Ok(backup) => {
-                    fixture
-                        .expected
-                        .insert(backup.id.clone(), crate::common::tree(&fixture.data()));
-                    fixture.check(&backup).await?;
-                }
-                Err(Error::Revoked { .. } | Error::Missing { .. }) if late => {}
-                Err(other) => anyhow::bail!("call {at}: {other}"),
-            }
-            fixture.repository.collect(long_after()).await?;
-            fixture.check_all().await?;
-            if ended {
-                break;
-            }
-        }
-    }
     Ok(())
 }
 
@@ -434,6 +351,90 @@ mod full {
                     if wrapped.calls() <= at {
                         break;
                     }
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// A writer is announced and copies at any point of a collection. All other backups are forgotten,
+    /// and it publishes afterwards. The collector's clock is far ahead, so no object is protected by
+    /// its age.
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_writer_that_begins_at_any_point_of_a_collection_and_publishes_after_it() -> Result<()>
+    {
+        for late in [false, true] {
+            let mut published = 0;
+            for at in 0.. {
+                let (mut fixture, first, second) = two().await?;
+                change(&fixture, 4);
+                fixture.now += 3_600_000;
+                let begun = Arc::new(Mutex::new(None));
+                let (repository, slot) = (fixture.repository.clone(), begun.clone());
+                let (data, now) = (fixture.data(), fixture.now);
+                let wrapped = Wrapped::before(fixture.repository.store.clone(), at, async move {
+                    let writer = Writer::announce_of(&repository, now, true, None).await.unwrap();
+                    *slot.lock().unwrap() = Some(copy(writer, &data, now).await.unwrap());
+                    repository.forget(&first.id).await.unwrap();
+                    repository.forget(&second.id).await.unwrap();
+                });
+                let through = fixture.through(wrapped.clone()).await?;
+                through.collect(if late { long_after() } else { real_now() }).await?;
+                let Some((writing, backup)) = begun.lock().unwrap().take() else { break };
+                match writing.publish(backup).await {
+                    Ok(backup) => {
+                        fixture
+                            .expected
+                            .insert(backup.id.clone(), crate::common::tree(&fixture.data()));
+                        fixture.check(&backup).await?;
+                        published += 1;
+                    }
+                    Err(Error::Revoked { .. }) if late => {}
+                    Err(other) => anyhow::bail!("call {at}: {other}"),
+                }
+            }
+            assert!(published > 5, "{published}");
+        }
+        Ok(())
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn collection_at_any_point_of_a_backup_is_safe() -> Result<()> {
+        // Before each store call of a writer, all backups are forgotten and collected.
+        for late in [false, true] {
+            for at in 0.. {
+                let (mut fixture, first, second) = two().await?;
+                change(&fixture, 4);
+                let repository = fixture.repository.clone();
+                let wrapped = Wrapped::before(fixture.repository.store.clone(), at, async move {
+                    repository.forget(&first.id).await.unwrap();
+                    repository.forget(&second.id).await.unwrap();
+                    let now = if late { long_after() } else { real_now() };
+                    let plan = repository.collect(now).await.unwrap();
+                    assert!(plan.blocked.is_empty());
+                });
+                let through = fixture.through(wrapped.clone()).await?;
+                fixture.now += 3_600_000;
+                let written = async {
+                    let writer = Writer::announce_of(&through, fixture.now, true, None).await?;
+                    write(writer, &fixture.data(), fixture.now).await
+                };
+                let written = written.await;
+                let ended = wrapped.calls() <= at;
+                match written {
+                    Ok(backup) => {
+                        fixture
+                            .expected
+                            .insert(backup.id.clone(), crate::common::tree(&fixture.data()));
+                        fixture.check(&backup).await?;
+                    }
+                    Err(Error::Revoked { .. } | Error::Missing { .. }) if late => {}
+                    Err(other) => anyhow::bail!("call {at}: {other}"),
+                }
+                fixture.repository.collect(long_after()).await?;
+                fixture.check_all().await?;
+                if ended {
+                    break;
                 }
             }
         }

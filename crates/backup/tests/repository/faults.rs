@@ -81,31 +81,6 @@ async fn backup_is_published_atomically() -> Result<()> {
     Ok(())
 }
 
-/// The store fails from some call on, as on a host that has lost its disk or network.
-#[tokio::test(flavor = "multi_thread")]
-async fn losing_the_store_damages_no_backup() -> Result<()> {
-    for from in 0.. {
-        let mut fixture = with_one_backup(Fixture::quick().await?).await?;
-        let wrapped = Wrapped::new(fixture.repository.store.clone(), move |call| {
-            let then = match call.number >= from {
-                true => Then::Fail("No such device"),
-                false => Then::Go,
-            };
-            Box::pin(async move { then })
-        });
-        let written = async {
-            let through = Repository::open(wrapped.clone(), &fixture.key).await?;
-            back_up(&through, &fixture.data(), fixture.now + 500).await
-        };
-        let written = written.await;
-        holds(&mut fixture, &format!("from call {from}: {written:?}")).await?;
-        if wrapped.calls() <= from {
-            break;
-        }
-    }
-    Ok(())
-}
-
 /// A network file system repeats a request whose reply was lost, and then reports that the file
 /// exists.
 #[tokio::test(flavor = "multi_thread")]
@@ -119,33 +94,6 @@ async fn repeated_publication_is_not_taken_for_a_revocation() -> Result<()> {
     let backup = back_up(&through, &fixture.data(), fixture.now + 500).await?;
     fixture.expected.insert(backup.id.clone(), tree(&fixture.data()));
     fixture.check(&backup).await
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn restore_is_correct_or_fails_and_resumes() -> Result<()> {
-    let fixture = with_one_backup(Fixture::quick().await?).await?;
-    let backup = fixture.repository.backup("latest").await?;
-    for at in 0.. {
-        let store = fixture.repository.store.clone();
-        let wrapped = Wrapped::failing(store, at, WHY[at % WHY.len()], false);
-        let target = tempfile::tempdir_in(fixture.dir.path())?;
-        let restored = async {
-            let through = Repository::open(wrapped.clone(), &fixture.key).await?;
-            let options = RestoreOptions::default();
-            through.restore_files(&backup, target.path(), options, Arc::default()).await
-        };
-        let restored = restored.await;
-        assert_eq!(restored.is_ok(), wrapped.calls() <= at, "call {at}: {restored:?}");
-        let options = RestoreOptions { delta: true, ..RestoreOptions::default() };
-        let progress = Arc::<Progress>::default();
-        fixture.repository.restore_files(&backup, target.path(), options, progress).await?;
-        assert_eq!(tree(target.path()), fixture.expected[&backup.id]);
-        if restored.is_ok() {
-            assert!(at > 5);
-            return Ok(());
-        }
-    }
-    Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -251,6 +199,58 @@ mod full {
                     fixture.repository.forget(&backup.id).await?;
                 }
                 fixture.repository.collect(crate::common::real_now()).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// The store fails from some call on, as on a host that has lost its disk or network.
+    #[tokio::test(flavor = "multi_thread")]
+    async fn losing_the_store_damages_no_backup() -> Result<()> {
+        for from in 0.. {
+            let mut fixture = with_one_backup(Fixture::quick().await?).await?;
+            let wrapped = Wrapped::new(fixture.repository.store.clone(), move |call| {
+                let then = match call.number >= from {
+                    true => Then::Fail("No such device"),
+                    false => Then::Go,
+                };
+                Box::pin(async move { then })
+            });
+            let written = async {
+                let through = Repository::open(wrapped.clone(), &fixture.key).await?;
+                back_up(&through, &fixture.data(), fixture.now + 500).await
+            };
+            let written = written.await;
+            holds(&mut fixture, &format!("from call {from}: {written:?}")).await?;
+            if wrapped.calls() <= from {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn restore_is_correct_or_fails_and_resumes() -> Result<()> {
+        let fixture = with_one_backup(Fixture::quick().await?).await?;
+        let backup = fixture.repository.backup("latest").await?;
+        for at in 0.. {
+            let store = fixture.repository.store.clone();
+            let wrapped = Wrapped::failing(store, at, WHY[at % WHY.len()], false);
+            let target = tempfile::tempdir_in(fixture.dir.path())?;
+            let restored = async {
+                let through = Repository::open(wrapped.clone(), &fixture.key).await?;
+                let options = RestoreOptions::default();
+                through.restore_files(&backup, target.path(), options, Arc::default()).await
+            };
+            let restored = restored.await;
+            assert_eq!(restored.is_ok(), wrapped.calls() <= at, "call {at}: {restored:?}");
+            let options = RestoreOptions { delta: true, ..RestoreOptions::default() };
+            let progress = Arc::<Progress>::default();
+            fixture.repository.restore_files(&backup, target.path(), options, progress).await?;
+            assert_eq!(tree(target.path()), fixture.expected[&backup.id]);
+            if restored.is_ok() {
+                assert!(at > 5);
+                return Ok(());
             }
         }
         Ok(())

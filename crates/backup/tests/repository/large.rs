@@ -75,29 +75,6 @@ async fn parts_reuse_an_unsplit_backup_and_restore_over_other_content() -> Resul
     Ok(())
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn stream_stores_a_large_file_in_parts() -> Result<()> {
-    let mut fixture = Fixture::new().await?;
-    let marks = [0, PART_BYTES + 5];
-    let bytes = marks[1] + MARK_BYTES as u64;
-    for new_blocks in [true, false] {
-        let mut writing = begin(&mut fixture, true).await?;
-        let copied = writing.copy_stream(move |sink| {
-            let zeros = File::open("/dev/zero").unwrap().take(marks[1] - MARK_BYTES as u64);
-            let [first, last] = marks.map(|offset| io::Cursor::new(noise(offset, MARK_BYTES)));
-            sink.append(FILE, 0, &mut first.chain(zeros).chain(last), bytes)?;
-            sink.close(FILE)
-        });
-        let segments = copied.await?;
-        let backup = publish(&fixture, writing, (0, segments)).await?;
-        assert_eq!((backup.stats.files, backup.stats.new_bytes > 0), (1, new_blocks));
-        let entries = fixture.repository.segment(&backup.id, 0).await?.entries;
-        assert_eq!(entries.iter().filter(|entry| entry.path == FILE).count(), 2);
-        assert_marks(&fixture.restore(&backup, &backup.id, false).await?.0, bytes, &marks);
-    }
-    Ok(())
-}
-
 mod full {
     use super::*;
 
@@ -117,6 +94,29 @@ mod full {
         let peak_kb: u64 = peak.trim().trim_end_matches(" kB").parse()?;
         println!("peak memory: {peak_kb} kB");
         assert!(peak_kb < 160 << 10, "{peak_kb} kB");
+        Ok(())
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn stream_stores_a_large_file_in_parts() -> Result<()> {
+        let mut fixture = Fixture::new().await?;
+        let marks = [0, PART_BYTES + 5];
+        let bytes = marks[1] + MARK_BYTES as u64;
+        for new_blocks in [true, false] {
+            let mut writing = begin(&mut fixture, true).await?;
+            let copied = writing.copy_stream(move |sink| {
+                let zeros = File::open("/dev/zero").unwrap().take(marks[1] - MARK_BYTES as u64);
+                let [first, last] = marks.map(|offset| io::Cursor::new(noise(offset, MARK_BYTES)));
+                sink.append(FILE, 0, &mut first.chain(zeros).chain(last), bytes)?;
+                sink.close(FILE)
+            });
+            let segments = copied.await?;
+            let backup = publish(&fixture, writing, (0, segments)).await?;
+            assert_eq!((backup.stats.files, backup.stats.new_bytes > 0), (1, new_blocks));
+            let entries = fixture.repository.segment(&backup.id, 0).await?.entries;
+            assert_eq!(entries.iter().filter(|entry| entry.path == FILE).count(), 2);
+            assert_marks(&fixture.restore(&backup, &backup.id, false).await?.0, bytes, &marks);
+        }
         Ok(())
     }
 }

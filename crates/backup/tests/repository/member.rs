@@ -57,34 +57,6 @@ async fn remote_and_directory_stores_meet_the_contract() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn large_objects_round_trip() -> Result<()> {
-    let (_dir, folder, serving) = serving().await?;
-    let store = serving.store();
-    let object = Bytes::from(noise(1, PACK + 12_345));
-    store.put_new("packs/a/00000000", object.clone()).await?;
-    assert!(store.get("packs/a/00000000").await? == object);
-    let part = store.get_range("packs/a/00000000", 5_000_000..9_000_001).await?;
-    assert!(part == object.slice(5_000_000..9_000_001));
-    store.put_new("empty", Bytes::new()).await?;
-    assert!(store.get("empty").await?.is_empty());
-    assert_eq!(leftovers(&folder).await?, 0);
-    // Concurrent writes by several members.
-    let puts = (0..24).map(|n| {
-        let store = if n % 2 == 0 { store.clone() } else { serving.store_of("m2") };
-        tokio::spawn(async move {
-            let key = format!("packs/b/{n:08}");
-            store.put_new(&key, noise(n, 1 << 20).into()).await?;
-            assert!(store.get(&key).await? == noise(n, 1 << 20));
-            Ok::<_, Error>(())
-        })
-    });
-    for put in puts.collect::<Vec<_>>() {
-        put.await??;
-    }
-    Ok(())
-}
-
-#[tokio::test(flavor = "multi_thread")]
 async fn interrupted_put_is_atomic() -> Result<()> {
     let (_dir, folder, serving) = serving().await?;
     let object = Bytes::from(noise(2, 3 << 20));
@@ -289,4 +261,36 @@ async fn served_repository_restores_remotely_and_as_a_directory() -> Result<()> 
     fixture.repository = fixture.through(Arc::new(DirStore::new(folder))).await?;
     assert_eq!(fixture.check_all().await?.len(), 2);
     Ok(())
+}
+
+mod full {
+    use super::*;
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn large_objects_round_trip() -> Result<()> {
+        let (_dir, folder, serving) = serving().await?;
+        let store = serving.store();
+        let object = Bytes::from(noise(1, PACK + 12_345));
+        store.put_new("packs/a/00000000", object.clone()).await?;
+        assert!(store.get("packs/a/00000000").await? == object);
+        let part = store.get_range("packs/a/00000000", 5_000_000..9_000_001).await?;
+        assert!(part == object.slice(5_000_000..9_000_001));
+        store.put_new("empty", Bytes::new()).await?;
+        assert!(store.get("empty").await?.is_empty());
+        assert_eq!(leftovers(&folder).await?, 0);
+        // Concurrent writes by several members.
+        let puts = (0..24).map(|n| {
+            let store = if n % 2 == 0 { store.clone() } else { serving.store_of("m2") };
+            tokio::spawn(async move {
+                let key = format!("packs/b/{n:08}");
+                store.put_new(&key, noise(n, 1 << 20).into()).await?;
+                assert!(store.get(&key).await? == noise(n, 1 << 20));
+                Ok::<_, Error>(())
+            })
+        });
+        for put in puts.collect::<Vec<_>>() {
+            put.await??;
+        }
+        Ok(())
+    }
 }

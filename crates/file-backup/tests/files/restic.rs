@@ -118,79 +118,6 @@ async fn snapshot_that_restic_wrote_is_restored_exactly() -> anyhow::Result<()> 
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn incremental_snapshots_restore_their_own_contents() -> anyhow::Result<()> {
-    let root = tempfile::tempdir()?;
-    let source = root.path().join("data");
-    let before = Tree::make(&source);
-    let key = Secret::random();
-    let files = files(root.path(), &key);
-    let mut set = set("data", &source);
-    set.excludes = vec!["*.tmp".into(), "/cache/".into()];
-    for left_out in ["x.tmp", "deep/y.tmp"] {
-        fs::write(source.join(left_out), "gone")?;
-    }
-    fs::create_dir(source.join("cache"))?;
-    fs::write(source.join("cache/z"), "gone")?;
-    before.restore_times(&source);
-    let first = files.back_up(&set, SnapshotSettings::default(), progress()).await?;
-    fs::write(source.join("plain"), "another text")?;
-    fs::remove_file(source.join("deep/er/big"))?;
-    let second = files.back_up(&set, SnapshotSettings::default(), progress()).await?;
-    assert_ne!(first.id, second.id);
-    let restic = Restic::of(root.path(), &key);
-    let listed = restic.expect(&["ls", &second.id]);
-    assert!(!listed.contains(".tmp\n") && !listed.contains("/cache") && !listed.contains("/big"));
-
-    let below = source.strip_prefix("/")?;
-    let old = root.path().join("old");
-    restore(&files, "data", Some(&first.id), &old).await?;
-    before.expect_at(&old.join(below));
-    let new = root.path().join("new");
-    restore(&files, "data", None, &new).await?;
-    assert_eq!(fs::read(new.join(below).join("plain"))?, b"another text");
-    assert!(!new.join(below).join("deep/er/big").exists());
-    // A non-empty target is rejected.
-    let again = restore(&files, "data", None, &new).await;
-    assert!(matches!(again, Err(Error::Refused(_))), "{again:?}");
-    let unknown = restore(&files, "other", None, &root.path().join("no")).await;
-    assert!(matches!(unknown, Err(Error::NoSnapshot { .. })), "{unknown:?}");
-    Ok(())
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn corrupt_byte_is_detected_and_never_restored() -> anyhow::Result<()> {
-    let root = tempfile::tempdir()?;
-    let source = root.path().join("data");
-    let tree = Tree::make(&source);
-    let key = Secret::random();
-    let files = files(root.path(), &key);
-    files.back_up(&set("data", &source), SnapshotSettings::default(), progress()).await?;
-    assert_eq!(files.check(progress()).await?.damages, Vec::<String>::new());
-
-    let packs = common::objects(&root.path().join("store/files/data"));
-    assert!(packs.len() >= 2, "contents and lists: {packs:?}");
-    for (index, pack) in packs.iter().enumerate() {
-        let whole = fs::read(pack)?;
-        let mut damaged = whole.clone();
-        let at = damaged.len() / 3;
-        damaged[at] ^= 1;
-        fs::write(pack, &damaged)?;
-        let found = files.check(progress()).await?;
-        assert!(!found.damages.is_empty(), "a flipped byte in {}", pack.display());
-        let target = root.path().join(format!("damaged-{index}"));
-        let restored = restore(&files, "data", None, &target).await;
-        assert!(restored.is_err(), "restored from a damaged pack");
-        fs::remove_file(pack)?;
-        assert!(!files.check(progress()).await?.damages.is_empty(), "a missing pack");
-        fs::write(pack, whole)?;
-    }
-    let target = root.path().join("whole");
-    restore(&files, "data", None, &target).await?;
-    tree.expect_at(&target.join(source.strip_prefix("/")?));
-    Ok(())
-}
-
-#[tokio::test(flavor = "multi_thread")]
 async fn backup_succeeds_after_interrupted_initialization() -> anyhow::Result<()> {
     let root = tempfile::tempdir()?;
     let source = root.path().join("data");
@@ -339,6 +266,81 @@ mod full {
             assert!(!files.check(progress()).await?.damages.is_empty(), "{}", pack.display());
             fs::write(&pack, whole)?;
         }
+        Ok(())
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn corrupt_byte_is_detected_and_never_restored() -> anyhow::Result<()> {
+        let root = tempfile::tempdir()?;
+        let source = root.path().join("data");
+        let tree = Tree::make(&source);
+        let key = Secret::random();
+        let files = files(root.path(), &key);
+        files.back_up(&set("data", &source), SnapshotSettings::default(), progress()).await?;
+        assert_eq!(files.check(progress()).await?.damages, Vec::<String>::new());
+
+        let packs = common::objects(&root.path().join("store/files/data"));
+        assert!(packs.len() >= 2, "contents and lists: {packs:?}");
+        for (index, pack) in packs.iter().enumerate() {
+            let whole = fs::read(pack)?;
+            let mut damaged = whole.clone();
+            let at = damaged.len() / 3;
+            damaged[at] ^= 1;
+            fs::write(pack, &damaged)?;
+            let found = files.check(progress()).await?;
+            assert!(!found.damages.is_empty(), "a flipped byte in {}", pack.display());
+            let target = root.path().join(format!("damaged-{index}"));
+            let restored = restore(&files, "data", None, &target).await;
+            assert!(restored.is_err(), "restored from a damaged pack");
+            fs::remove_file(pack)?;
+            assert!(!files.check(progress()).await?.damages.is_empty(), "a missing pack");
+            fs::write(pack, whole)?;
+        }
+        let target = root.path().join("whole");
+        restore(&files, "data", None, &target).await?;
+        tree.expect_at(&target.join(source.strip_prefix("/")?));
+        Ok(())
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn incremental_snapshots_restore_their_own_contents() -> anyhow::Result<()> {
+        let root = tempfile::tempdir()?;
+        let source = root.path().join("data");
+        let before = Tree::make(&source);
+        let key = Secret::random();
+        let files = files(root.path(), &key);
+        let mut set = set("data", &source);
+        set.excludes = vec!["*.tmp".into(), "/cache/".into()];
+        for left_out in ["x.tmp", "deep/y.tmp"] {
+            fs::write(source.join(left_out), "gone")?;
+        }
+        fs::create_dir(source.join("cache"))?;
+        fs::write(source.join("cache/z"), "gone")?;
+        before.restore_times(&source);
+        let first = files.back_up(&set, SnapshotSettings::default(), progress()).await?;
+        fs::write(source.join("plain"), "another text")?;
+        fs::remove_file(source.join("deep/er/big"))?;
+        let second = files.back_up(&set, SnapshotSettings::default(), progress()).await?;
+        assert_ne!(first.id, second.id);
+        let restic = Restic::of(root.path(), &key);
+        let listed = restic.expect(&["ls", &second.id]);
+        assert!(
+            !listed.contains(".tmp\n") && !listed.contains("/cache") && !listed.contains("/big")
+        );
+
+        let below = source.strip_prefix("/")?;
+        let old = root.path().join("old");
+        restore(&files, "data", Some(&first.id), &old).await?;
+        before.expect_at(&old.join(below));
+        let new = root.path().join("new");
+        restore(&files, "data", None, &new).await?;
+        assert_eq!(fs::read(new.join(below).join("plain"))?, b"another text");
+        assert!(!new.join(below).join("deep/er/big").exists());
+        // A non-empty target is rejected.
+        let again = restore(&files, "data", None, &new).await;
+        assert!(matches!(again, Err(Error::Refused(_))), "{again:?}");
+        let unknown = restore(&files, "other", None, &root.path().join("no")).await;
+        assert!(matches!(unknown, Err(Error::NoSnapshot { .. })), "{unknown:?}");
         Ok(())
     }
 }

@@ -43,26 +43,6 @@ async fn status(server: &Server, name: &str) -> String {
 }
 
 #[tokio::test]
-async fn mariadb_standby_releases_two_commit_groups_that_it_already_has() {
-    let root = temp_dir();
-    let a = Server::first(root.path()).await;
-    let b = a.standby_of(root.path(), "b", 2, false).await;
-    let commits = enter_with_two_waiting_groups(&a, &b).await;
-
-    let mut on_a = Watch::new(&a.instance, ADMIN).await.unwrap();
-    let mut on_b = Watch::new(&b.instance, ADMIN).await.unwrap().acknowledging(credentials(&b));
-    until("both commits return", async || {
-        on_a.observe().await.unwrap();
-        on_b.observe().await.unwrap();
-        commits.iter().all(JoinHandle::is_finished)
-    })
-    .await;
-    a.write(3).await;
-    assert_eq!(a.rows().await, ["1", "2", "3"]);
-    assert_eq!(status(&a, "no_tx").await, "0", "a commit returned without an acknowledgement");
-}
-
-#[tokio::test]
 async fn acknowledgement_covers_only_what_a_synchronous_standby_has_received() {
     let root = temp_dir();
     let a = Server::first(root.path()).await;
@@ -127,6 +107,26 @@ mod full {
         })
         .await;
         assert_eq!(a.rows().await, ["1", "2"]);
+        assert_eq!(status(&a, "no_tx").await, "0", "a commit returned without an acknowledgement");
+    }
+
+    #[tokio::test]
+    async fn mariadb_standby_releases_two_commit_groups_that_it_already_has() {
+        let root = temp_dir();
+        let a = Server::first(root.path()).await;
+        let b = a.standby_of(root.path(), "b", 2, false).await;
+        let commits = enter_with_two_waiting_groups(&a, &b).await;
+
+        let mut on_a = Watch::new(&a.instance, ADMIN).await.unwrap();
+        let mut on_b = Watch::new(&b.instance, ADMIN).await.unwrap().acknowledging(credentials(&b));
+        until("both commits return", async || {
+            on_a.observe().await.unwrap();
+            on_b.observe().await.unwrap();
+            commits.iter().all(JoinHandle::is_finished)
+        })
+        .await;
+        a.write(3).await;
+        assert_eq!(a.rows().await, ["1", "2", "3"]);
         assert_eq!(status(&a, "no_tx").await, "0", "a commit returned without an acknowledgement");
     }
 }

@@ -21,33 +21,6 @@ async fn agent_works_despite_global_session_settings_and_reports_read_only() {
 }
 
 #[tokio::test]
-async fn accounts_are_restored_although_a_plugin_forbids_the_reuse_of_passwords() {
-    let root = temp_dir();
-    let server = Server::first(root.path()).await;
-    let mut session = server.session().await;
-    session.run(["INSTALL SONAME 'password_reuse_check'"]).await.unwrap();
-    let archiver = format!("{}@'%'", sempre_mysql::ARCHIVER);
-    for _ in 0..2 {
-        session.restore_archiver("secret").await.unwrap();
-        assert!(
-            session
-                .query(&format!("SHOW GRANTS FOR {archiver}"))
-                .await
-                .unwrap()
-                .value()
-                .contains("X509")
-        );
-        session.run([format!("ALTER USER {archiver} REQUIRE NONE")]).await.unwrap();
-        session.run(["ALTER USER sempre@localhost ACCOUNT LOCK"]).await.unwrap();
-        session.restore_admin(ADMIN).await.unwrap();
-        Session::connect(&server.instance.socket(), "sempre", ADMIN).await.unwrap();
-    }
-
-    session.run([format!("ALTER USER {archiver} IDENTIFIED BY 'other'")]).await.unwrap();
-    session.restore_archiver("secret").await.expect_err("another password must be reported");
-}
-
-#[tokio::test]
 async fn reserve_admits_the_agent_when_privileged_clients_use_every_connection() {
     let root = temp_dir();
     let server = Server::first(root.path()).await;
@@ -82,32 +55,63 @@ async fn backup_that_blocks_a_change_of_upstream_is_ended() {
     assert!(backup.run(["BACKUP STAGE END"]).await.is_err());
 }
 
-/// The former standby still has its position from that time, which `mariadb-backup` then reports.
-#[tokio::test]
-async fn clone_of_a_reset_primary_is_refused_until_its_history_is_restored() {
-    let root = temp_dir();
-    let a = Server::first(root.path()).await;
-    let b = a.standby_of(root.path(), "b", 2, false).await;
-    let mut session = b.session().await;
-    session.run(["STOP SLAVE SQL_THREAD"]).await.unwrap();
-    let mut watch = Watch::new(&b.instance, ADMIN).await.unwrap();
-    assert!(watch.observe().await.unwrap().replay.paused);
-    session.resume_applier().await.unwrap();
-    a.write(1).await;
-    until("b has the row", async || b.rows().await == ["1"]).await;
-    session.stop_receiving().await.unwrap();
-    b.instance.settle(&mut session, ADMIN, WITHIN).await.unwrap();
-    b.instance.promote(&mut session, ADMIN, Generation(2), &Default::default()).await.unwrap();
-    assert!(!b.instance.restore_history(&mut session).await.unwrap());
-    let before = session.history().await.unwrap().end();
+mod full {
+    use super::*;
 
-    session.run(["RESET MASTER"]).await.unwrap();
-    b.write(2).await;
-    let c = Server::place(root.path(), "c", 3);
-    let refused = c.try_to_copy(&b).await.unwrap_err().to_string();
-    assert!(refused.contains("not in the binary log of its source"), "{refused}");
+    /// The former standby still has its position from that time, which `mariadb-backup` then reports.
+    #[tokio::test]
+    async fn clone_of_a_reset_primary_is_refused_until_its_history_is_restored() {
+        let root = temp_dir();
+        let a = Server::first(root.path()).await;
+        let b = a.standby_of(root.path(), "b", 2, false).await;
+        let mut session = b.session().await;
+        session.run(["STOP SLAVE SQL_THREAD"]).await.unwrap();
+        let mut watch = Watch::new(&b.instance, ADMIN).await.unwrap();
+        assert!(watch.observe().await.unwrap().replay.paused);
+        session.resume_applier().await.unwrap();
+        a.write(1).await;
+        until("b has the row", async || b.rows().await == ["1"]).await;
+        session.stop_receiving().await.unwrap();
+        b.instance.settle(&mut session, ADMIN, WITHIN).await.unwrap();
+        b.instance.promote(&mut session, ADMIN, Generation(2), &Default::default()).await.unwrap();
+        assert!(!b.instance.restore_history(&mut session).await.unwrap());
+        let before = session.history().await.unwrap().end();
 
-    assert!(b.instance.restore_history(&mut session).await.unwrap());
-    assert!(session.history().await.unwrap().end() > before);
-    c.copy(&b).await;
+        session.run(["RESET MASTER"]).await.unwrap();
+        b.write(2).await;
+        let c = Server::place(root.path(), "c", 3);
+        let refused = c.try_to_copy(&b).await.unwrap_err().to_string();
+        assert!(refused.contains("not in the binary log of its source"), "{refused}");
+
+        assert!(b.instance.restore_history(&mut session).await.unwrap());
+        assert!(session.history().await.unwrap().end() > before);
+        c.copy(&b).await;
+    }
+
+    #[tokio::test]
+    async fn accounts_are_restored_although_a_plugin_forbids_the_reuse_of_passwords() {
+        let root = temp_dir();
+        let server = Server::first(root.path()).await;
+        let mut session = server.session().await;
+        session.run(["INSTALL SONAME 'password_reuse_check'"]).await.unwrap();
+        let archiver = format!("{}@'%'", sempre_mysql::ARCHIVER);
+        for _ in 0..2 {
+            session.restore_archiver("secret").await.unwrap();
+            assert!(
+                session
+                    .query(&format!("SHOW GRANTS FOR {archiver}"))
+                    .await
+                    .unwrap()
+                    .value()
+                    .contains("X509")
+            );
+            session.run([format!("ALTER USER {archiver} REQUIRE NONE")]).await.unwrap();
+            session.run(["ALTER USER sempre@localhost ACCOUNT LOCK"]).await.unwrap();
+            session.restore_admin(ADMIN).await.unwrap();
+            Session::connect(&server.instance.socket(), "sempre", ADMIN).await.unwrap();
+        }
+
+        session.run([format!("ALTER USER {archiver} IDENTIFIED BY 'other'")]).await.unwrap();
+        session.restore_archiver("secret").await.expect_err("another password must be reported");
+    }
 }

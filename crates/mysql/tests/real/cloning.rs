@@ -6,21 +6,6 @@ use sempre_mysql::{Data, MarkerFile, Recovery, Watch};
 use std::{fs, os::unix::fs::DirBuilderExt};
 
 #[tokio::test]
-async fn clone_leaves_out_the_unreadable_lost_and_found_of_a_volume() {
-    let root = temp_dir();
-    let a = Server::first(root.path()).await;
-    a.write(1).await;
-    let unreadable = a.instance.layout.data_dir.join("lost+found");
-    fs::DirBuilder::new().mode(0o000).create(&unreadable).unwrap();
-    let mut b = Server::place(root.path(), "b", 2);
-    let copied = b.try_to_copy(&a).await;
-    fs::remove_dir(&unreadable).unwrap();
-    copied.unwrap();
-    b.start(None, Recovery::Keep).await;
-    assert_eq!(b.rows().await, ["1"]);
-}
-
-#[tokio::test]
 async fn clone_replicates_from_its_position() {
     let root = temp_dir();
     let a = Server::first(root.path()).await;
@@ -39,28 +24,6 @@ async fn clone_replicates_from_its_position() {
     until("it has the rest", async || b.rows().await == ["1", "2"]).await;
     let history = session.history().await.unwrap();
     assert_eq!(history, a.session().await.history().await.unwrap());
-}
-
-/// MariaDB's manual recommends another domain for long statements, so that they do not delay
-/// others.
-#[tokio::test]
-async fn writes_in_another_domain_are_cloned_and_replicated() {
-    let root = temp_dir();
-    let a = Server::first(root.path()).await;
-    let mut watch = Watch::new(&a.instance, ADMIN).await.unwrap();
-    let before = watch.observe().await.unwrap().lsn;
-    let write = async |row: u32| {
-        let insert = format!("INSERT INTO t.w VALUES ({row})");
-        a.session().await.run(["SET SESSION gtid_domain_id = 5", &insert]).await.unwrap();
-    };
-    write(1).await;
-    until("a marker transaction follows", async || watch.observe().await.unwrap().lsn > before)
-        .await;
-    let b = a.standby_of(root.path(), "b", 2, true).await;
-    write(2).await;
-    until("b has both", async || b.rows().await == ["1", "2"]).await;
-    let mut on_b = Watch::new(&b.instance, ADMIN).await.unwrap();
-    assert!(on_b.observe().await.unwrap().streaming_from.is_some());
 }
 
 mod full {
@@ -98,5 +61,42 @@ mod full {
             let left = ["copy", "fetcher"].map(|name| beside(&data_dir, name).exists());
             assert_eq!(left, [false; 2], "the staging directory is removed");
         }
+    }
+
+    #[tokio::test]
+    async fn clone_leaves_out_the_unreadable_lost_and_found_of_a_volume() {
+        let root = temp_dir();
+        let a = Server::first(root.path()).await;
+        a.write(1).await;
+        let unreadable = a.instance.layout.data_dir.join("lost+found");
+        fs::DirBuilder::new().mode(0o000).create(&unreadable).unwrap();
+        let mut b = Server::place(root.path(), "b", 2);
+        let copied = b.try_to_copy(&a).await;
+        fs::remove_dir(&unreadable).unwrap();
+        copied.unwrap();
+        b.start(None, Recovery::Keep).await;
+        assert_eq!(b.rows().await, ["1"]);
+    }
+
+    /// MariaDB's manual recommends another domain for long statements, so that they do not delay
+    /// others.
+    #[tokio::test]
+    async fn writes_in_another_domain_are_cloned_and_replicated() {
+        let root = temp_dir();
+        let a = Server::first(root.path()).await;
+        let mut watch = Watch::new(&a.instance, ADMIN).await.unwrap();
+        let before = watch.observe().await.unwrap().lsn;
+        let write = async |row: u32| {
+            let insert = format!("INSERT INTO t.w VALUES ({row})");
+            a.session().await.run(["SET SESSION gtid_domain_id = 5", &insert]).await.unwrap();
+        };
+        write(1).await;
+        until("a marker transaction follows", async || watch.observe().await.unwrap().lsn > before)
+            .await;
+        let b = a.standby_of(root.path(), "b", 2, true).await;
+        write(2).await;
+        until("b has both", async || b.rows().await == ["1", "2"]).await;
+        let mut on_b = Watch::new(&b.instance, ADMIN).await.unwrap();
+        assert!(on_b.observe().await.unwrap().streaming_from.is_some());
     }
 }

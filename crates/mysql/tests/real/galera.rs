@@ -56,38 +56,6 @@ async fn member_killed_during_ddl_keeps_its_position() {
     assert_eq!(server.instance.reach().await.unwrap(), Lsn(reach.0 - 1));
 }
 
-#[tokio::test]
-async fn failed_recovery_of_the_position_quotes_innodb() {
-    let root = temp_dir();
-    let (mut server, _session) = first_of_group(root.path()).await;
-    server.end(Signal::SIGKILL);
-    fs::write(server.instance.layout.data_dir.join("ib_logfile0"), "").unwrap();
-    let error = server.instance.reach().await.unwrap_err().to_string();
-    assert!(error.contains("[ERROR] InnoDB"), "{error}");
-}
-
-/// Covers a power failure of all hosts.
-#[tokio::test]
-async fn commit_with_a_savepoint_survives_a_crash() {
-    let root = temp_dir();
-    let (mut server, mut session) = first_of_group(root.path()).await;
-    session.run(["CREATE TABLE t.w (id INT PRIMARY KEY)"]).await.unwrap();
-    for row in 1..=2 {
-        let insert = format!("INSERT INTO t.w VALUES ({row})");
-        session.run(["BEGIN", &insert, "SAVEPOINT s", "COMMIT"]).await.unwrap();
-        server.end(Signal::SIGKILL);
-        let stand = server.instance.stand().await.unwrap();
-        server.instance.set_galera_position(stand.as_ref(), true).unwrap();
-        session = server.run(&["--wsrep-new-cluster"]).await;
-        until("it is in its group", async || session.run(["SELECT * FROM t.w"]).await.is_ok())
-            .await;
-        assert_eq!(server.rows().await.len(), row);
-        // Before the second round, an administrator weakens the durability setting.
-        session.run(["SET GLOBAL innodb_flush_log_at_trx_commit = 1"]).await.unwrap();
-        GroupWatch::new(&server.instance, ADMIN).await.unwrap().observe().await.unwrap();
-    }
-}
-
 /// Whether the suspect timeout has this value.
 async fn has_suspect_timeout(session: &mut Session, time: &str) -> bool {
     let options = session.query("SELECT @@wsrep_provider_options").await.unwrap();
@@ -148,4 +116,40 @@ fn hung_join_is_detected_from_the_last_log_line() {
     assert!(!says(gone, 1), "the server may be about to exit");
     assert!(!says(&format!("{gone}6:07:30 0 [Note] Starting MariaDB\n"), 60), "another one starts");
     assert!(!says("", 60));
+}
+
+mod full {
+    use super::*;
+
+    /// Covers a power failure of all hosts.
+    #[tokio::test]
+    async fn commit_with_a_savepoint_survives_a_crash() {
+        let root = temp_dir();
+        let (mut server, mut session) = first_of_group(root.path()).await;
+        session.run(["CREATE TABLE t.w (id INT PRIMARY KEY)"]).await.unwrap();
+        for row in 1..=2 {
+            let insert = format!("INSERT INTO t.w VALUES ({row})");
+            session.run(["BEGIN", &insert, "SAVEPOINT s", "COMMIT"]).await.unwrap();
+            server.end(Signal::SIGKILL);
+            let stand = server.instance.stand().await.unwrap();
+            server.instance.set_galera_position(stand.as_ref(), true).unwrap();
+            session = server.run(&["--wsrep-new-cluster"]).await;
+            until("it is in its group", async || session.run(["SELECT * FROM t.w"]).await.is_ok())
+                .await;
+            assert_eq!(server.rows().await.len(), row);
+            // Before the second round, an administrator weakens the durability setting.
+            session.run(["SET GLOBAL innodb_flush_log_at_trx_commit = 1"]).await.unwrap();
+            GroupWatch::new(&server.instance, ADMIN).await.unwrap().observe().await.unwrap();
+        }
+    }
+
+    #[tokio::test]
+    async fn failed_recovery_of_the_position_quotes_innodb() {
+        let root = temp_dir();
+        let (mut server, _session) = first_of_group(root.path()).await;
+        server.end(Signal::SIGKILL);
+        fs::write(server.instance.layout.data_dir.join("ib_logfile0"), "").unwrap();
+        let error = server.instance.reach().await.unwrap_err().to_string();
+        assert!(error.contains("[ERROR] InnoDB"), "{error}");
+    }
 }

@@ -27,25 +27,6 @@ async fn begins_again(installation: &Installation) {
     }
 }
 
-/// Data that is meant for adoption may arrive late.
-#[tokio::test]
-async fn files_created_during_initialization_are_kept() {
-    let root = temp_dir();
-    let server = Server::place(root.path(), "a", 1);
-    let data_dir = &server.instance.layout.data_dir;
-    let thesis = data_dir.join("thesis.txt");
-    let puts = async {
-        wait_for_staging(data_dir).await;
-        fs::create_dir(data_dir).unwrap();
-        fs::write(&thesis, "mine").unwrap();
-    };
-    let parameters = Options::new();
-    let (made, ()) = tokio::join!(server.instance.init_db_with(ADMIN, &parameters), puts);
-    let error = made.unwrap_err().to_string();
-    assert!(error.contains("during initialization"), "{error}");
-    assert_eq!(fs::read_to_string(&thesis).unwrap(), "mine");
-}
-
 #[tokio::test]
 async fn orphaned_temporary_server_is_killed() {
     let root = temp_dir();
@@ -88,5 +69,24 @@ mod full {
     #[tokio::test]
     async fn interrupted_mariadb_initialization_starts_over() {
         begins_again(&Installation::find(Flavour::Mariadb, None).unwrap()).await;
+    }
+
+    /// Data that is meant for adoption may arrive late.
+    #[tokio::test]
+    async fn files_created_during_initialization_are_kept() {
+        let root = temp_dir();
+        let server = Server::place(root.path(), "a", 1);
+        let data_dir = &server.instance.layout.data_dir;
+        let thesis = data_dir.join("thesis.txt");
+        let puts = async {
+            wait_for_staging(data_dir).await;
+            fs::create_dir(data_dir).unwrap();
+            fs::write(&thesis, "mine").unwrap();
+        };
+        let parameters = Options::new();
+        let (made, ()) = tokio::join!(server.instance.init_db_with(ADMIN, &parameters), puts);
+        let error = made.unwrap_err().to_string();
+        assert!(error.contains("during initialization"), "{error}");
+        assert_eq!(fs::read_to_string(&thesis).unwrap(), "mine");
     }
 }

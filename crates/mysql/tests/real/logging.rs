@@ -25,9 +25,13 @@ async fn mariadb_log_is_rotated_while_the_server_runs() {
     logs_on(&Installation::find(Flavour::Mariadb, None).unwrap()).await;
 }
 
-#[tokio::test]
-#[ignore = "needs MySQL"]
-async fn mysql_log_is_rotated_while_the_server_runs() {
-    let installation = mysql();
-    logs_on(&installation).await;
+mod full {
+    use super::*;
+
+    #[tokio::test]
+    #[ignore = "needs MySQL"]
+    async fn mysql_log_is_rotated_while_the_server_runs() {
+        let installation = mysql();
+        logs_on(&installation).await;
+    }
 }

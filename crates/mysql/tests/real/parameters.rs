@@ -27,11 +27,15 @@ async fn mariadb_plugin_option_waits_for_a_restart() {
     waits_for_a_start(&Server::first(root.path()).await, "unix_socket").await;
 }
 
-#[tokio::test]
-#[ignore = "needs MySQL"]
-async fn mysql_plugin_option_waits_for_a_restart() {
-    let installation = mysql();
-    let root = temp_dir();
-    let server = Server::place(root.path(), "a", 1).of(&installation).begin().await;
-    waits_for_a_start(&server, "ngram").await;
+mod full {
+    use super::*;
+
+    #[tokio::test]
+    #[ignore = "needs MySQL"]
+    async fn mysql_plugin_option_waits_for_a_restart() {
+        let installation = mysql();
+        let root = temp_dir();
+        let server = Server::place(root.path(), "a", 1).of(&installation).begin().await;
+        waits_for_a_start(&server, "ngram").await;
+    }
 }

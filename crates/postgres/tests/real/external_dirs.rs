@@ -26,70 +26,6 @@ async fn interrupt(from: &Server, to: &Server, has_begun: impl Fn() -> bool) -> 
 }
 
 #[tokio::test]
-async fn interrupted_clone_does_not_block_tablespace_directories() -> Result<()> {
-    let root = temp_dir();
-    let disks = ["disk-a", "disk-b"].map(|name| root.path().join(name));
-    for disk in &disks {
-        fs::create_dir_all(disk.join("place"))?;
-    }
-    let mut machine = Machine::with(&disks[0])?;
-    let place = machine.place();
-    let is_filled = || fs::read_dir(&place).is_ok_and(|mut found| found.next().is_some());
-    let mut a = Server::new(root.path(), "a").await;
-    let on_a = a.start(&a.primary_settings()).await?;
-    on_a.ensure_slots(&[member("b")].into()).await?;
-    on_a.execute(&format!("CREATE TABLESPACE there LOCATION '{}'", place.display())).await?;
-    on_a.execute("CREATE TABLE t TABLESPACE there AS SELECT generate_series(1, 5000) AS n").await?;
-
-    // Phase 1: the remains of an interrupted clone do not block the next one.
-    machine.change(&disks[1])?;
-    let mut b = Server::empty(root.path(), "b");
-    interrupt(&a, &b, is_filled).await?;
-    assert_eq!(b.instance.inspect(), DataDir::Missing);
-    assert!(is_filled());
-    copy(&a, &b, &FAST).await?;
-    let on_b = b.start(&b.standby_settings(Some(&a))).await?;
-    caught_up(&on_a, &on_b).await?;
-    let all = "DO $$BEGIN IF (SELECT count(*) FROM t) <> 5000 THEN RAISE 'too few'; END IF; END$$";
-    on_b.execute(all).await?;
-
-    // Phase 2: another member's files are kept.
-    let c = Server::empty(root.path(), "c");
-    for _ in 0..2 {
-        let error = copy(&a, &c, &FAST).await.unwrap_err().to_string();
-        assert!(error.contains("not this member's"), "{error}");
-        assert!(is_filled());
-    }
-
-    // Phase 3: this member's old data is replaced.
-    drop(on_b);
-    b.stop();
-    copy(&a, &b, &FAST).await?;
-    let on_b = b.start(&b.standby_settings(Some(&a))).await?;
-    caught_up(&on_a, &on_b).await?;
-    on_b.execute(all).await?;
-
-    // Phase 4: the old data is kept if the source shares the directory.
-    drop(on_b);
-    b.stop();
-    machine.change(&disks[0])?;
-    let error = copy(&a, &b, &FAST).await.unwrap_err().to_string();
-    assert!(error.contains("uses the same directory"), "{error}");
-    assert!(is_filled());
-    assert!(matches!(b.instance.inspect(), DataDir::Present(_)), "nothing is removed before");
-
-    // Phase 5: the old data is kept if the directory is not writable.
-    let closed = root.path().join("closed");
-    fs::create_dir(&closed)?;
-    fs::set_permissions(&closed, fs::Permissions::from_mode(0o500))?;
-    machine.change(&closed)?;
-    let error = copy(&a, &b, &FAST).await.unwrap_err().to_string();
-    assert!(error.contains("cannot write there"), "{error}");
-    assert!(matches!(b.instance.inspect(), DataDir::Present(_)), "nothing is removed before");
-    Ok(())
-}
-
-#[tokio::test]
 async fn clone_keeps_wal_on_its_separate_disk() -> Result<()> {
     let root = temp_dir();
     let mut a = Server::new(root.path(), "a").await;
@@ -128,4 +64,74 @@ async fn clone_keeps_wal_on_its_separate_disk() -> Result<()> {
     let on_b = b.start(&b.standby_settings(Some(&a))).await?;
     on_a.execute("CREATE TABLE t (n int)").await?;
     caught_up(&on_a, &on_b).await
+}
+
+mod full {
+    use super::*;
+
+    #[tokio::test]
+    async fn interrupted_clone_does_not_block_tablespace_directories() -> Result<()> {
+        let root = temp_dir();
+        let disks = ["disk-a", "disk-b"].map(|name| root.path().join(name));
+        for disk in &disks {
+            fs::create_dir_all(disk.join("place"))?;
+        }
+        let mut machine = Machine::with(&disks[0])?;
+        let place = machine.place();
+        let is_filled = || fs::read_dir(&place).is_ok_and(|mut found| found.next().is_some());
+        let mut a = Server::new(root.path(), "a").await;
+        let on_a = a.start(&a.primary_settings()).await?;
+        on_a.ensure_slots(&[member("b")].into()).await?;
+        on_a.execute(&format!("CREATE TABLESPACE there LOCATION '{}'", place.display())).await?;
+        on_a.execute("CREATE TABLE t TABLESPACE there AS SELECT generate_series(1, 5000) AS n")
+            .await?;
+
+        // Phase 1: the remains of an interrupted clone do not block the next one.
+        machine.change(&disks[1])?;
+        let mut b = Server::empty(root.path(), "b");
+        interrupt(&a, &b, is_filled).await?;
+        assert_eq!(b.instance.inspect(), DataDir::Missing);
+        assert!(is_filled());
+        copy(&a, &b, &FAST).await?;
+        let on_b = b.start(&b.standby_settings(Some(&a))).await?;
+        caught_up(&on_a, &on_b).await?;
+        let all =
+            "DO $$BEGIN IF (SELECT count(*) FROM t) <> 5000 THEN RAISE 'too few'; END IF; END$$";
+        on_b.execute(all).await?;
+
+        // Phase 2: another member's files are kept.
+        let c = Server::empty(root.path(), "c");
+        for _ in 0..2 {
+            let error = copy(&a, &c, &FAST).await.unwrap_err().to_string();
+            assert!(error.contains("not this member's"), "{error}");
+            assert!(is_filled());
+        }
+
+        // Phase 3: this member's old data is replaced.
+        drop(on_b);
+        b.stop();
+        copy(&a, &b, &FAST).await?;
+        let on_b = b.start(&b.standby_settings(Some(&a))).await?;
+        caught_up(&on_a, &on_b).await?;
+        on_b.execute(all).await?;
+
+        // Phase 4: the old data is kept if the source shares the directory.
+        drop(on_b);
+        b.stop();
+        machine.change(&disks[0])?;
+        let error = copy(&a, &b, &FAST).await.unwrap_err().to_string();
+        assert!(error.contains("uses the same directory"), "{error}");
+        assert!(is_filled());
+        assert!(matches!(b.instance.inspect(), DataDir::Present(_)), "nothing is removed before");
+
+        // Phase 5: the old data is kept if the directory is not writable.
+        let closed = root.path().join("closed");
+        fs::create_dir(&closed)?;
+        fs::set_permissions(&closed, fs::Permissions::from_mode(0o500))?;
+        machine.change(&closed)?;
+        let error = copy(&a, &b, &FAST).await.unwrap_err().to_string();
+        assert!(error.contains("cannot write there"), "{error}");
+        assert!(matches!(b.instance.inspect(), DataDir::Present(_)), "nothing is removed before");
+        Ok(())
+    }
 }

@@ -87,53 +87,57 @@ fn read_rows(rows: usize) -> String {
     )
 }
 
-#[tokio::test]
-#[ignore = "needs PostgreSQL 16 or earlier: later servers synchronize slots themselves"]
-async fn transaction_in_progress_at_the_restart_position_is_decoded() -> Result<()> {
-    let root = temp_dir();
-    let mut a = Server::new(root.path(), "a").await;
-    let mut b = Server::empty(root.path(), "b");
-    let mut primary = a.primary_settings();
-    primary.parameters.insert("wal_level".into(), "logical".into());
-    let mut standby = b.standby_settings(Some(&a));
-    standby.parameters = primary.parameters.clone();
-    let on_a = a.start(&primary).await?;
-    on_a.ensure_slots(&[member("b")].into()).await?;
-    b.instance.clone_from(&a.as_upstream(), &CloneOptions::default(), |_| ()).await?;
-    on_a.execute("CREATE DATABASE d").await?;
-    let admin = secrets().admin;
-    let feeder = a.instance.session_in(&admin, "d").await?;
-    let first = a.instance.session_in(&admin, "d").await?;
-    let second = a.instance.session_in(&admin, "d").await?;
-    feeder.execute("CREATE TABLE public.t (n int)").await?;
-    feeder.execute("CREATE PUBLICATION p FOR TABLE public.t").await?;
-    feeder.execute("SELECT pg_create_logical_replication_slot('feed', 'pgoutput')").await?;
-    let on_b = b.start(&standby).await?;
-    caught_up(&on_a, &on_b).await?;
-    // The first transaction is in progress where decoding of the second must start.
-    first.execute("BEGIN; INSERT INTO public.t VALUES (1)").await?;
-    on_a.checkpoint().await?;
-    feeder.execute(&read_rows(0)).await?;
-    let start = on_a.logical_slots().await?[0].restart_lsn;
-    second.execute("BEGIN; INSERT INTO public.t VALUES (2)").await?;
-    first.execute("COMMIT").await?;
-    until("decoding starts there", async || {
+mod full {
+    use super::*;
+
+    #[tokio::test]
+    #[ignore = "needs PostgreSQL 16 or earlier: later servers synchronize slots themselves"]
+    async fn transaction_in_progress_at_the_restart_position_is_decoded() -> Result<()> {
+        let root = temp_dir();
+        let mut a = Server::new(root.path(), "a").await;
+        let mut b = Server::empty(root.path(), "b");
+        let mut primary = a.primary_settings();
+        primary.parameters.insert("wal_level".into(), "logical".into());
+        let mut standby = b.standby_settings(Some(&a));
+        standby.parameters = primary.parameters.clone();
+        let on_a = a.start(&primary).await?;
+        on_a.ensure_slots(&[member("b")].into()).await?;
+        b.instance.clone_from(&a.as_upstream(), &CloneOptions::default(), |_| ()).await?;
+        on_a.execute("CREATE DATABASE d").await?;
+        let admin = secrets().admin;
+        let feeder = a.instance.session_in(&admin, "d").await?;
+        let first = a.instance.session_in(&admin, "d").await?;
+        let second = a.instance.session_in(&admin, "d").await?;
+        feeder.execute("CREATE TABLE public.t (n int)").await?;
+        feeder.execute("CREATE PUBLICATION p FOR TABLE public.t").await?;
+        feeder.execute("SELECT pg_create_logical_replication_slot('feed', 'pgoutput')").await?;
+        let on_b = b.start(&standby).await?;
+        caught_up(&on_a, &on_b).await?;
+        // The first transaction is in progress where decoding of the second must start.
+        first.execute("BEGIN; INSERT INTO public.t VALUES (1)").await?;
         on_a.checkpoint().await?;
-        feeder.execute(&read_rows(1)).await.or(feeder.execute(&read_rows(0)).await)?;
-        Ok(on_a.logical_slots().await?[0].restart_lsn > start)
-    })
-    .await?;
-    on_a.checkpoint().await?;
-    let copy = on_a.copy_logical_slot("feed").await?;
-    second.execute("INSERT INTO public.t VALUES (3); COMMIT").await?;
-    caught_up(&on_a, &on_b).await?;
-    b.stop();
-    b.instance.install_logical_slot(&copy)?;
-    let on_b = b.start(&standby).await?;
-    a.crash();
-    b.instance.write_config(&primary).await?;
-    on_b.promote().await?;
-    let reader = b.instance.session_in(&admin, "d").await?;
-    reader.execute(&read_rows(2)).await?;
-    Ok(())
+        feeder.execute(&read_rows(0)).await?;
+        let start = on_a.logical_slots().await?[0].restart_lsn;
+        second.execute("BEGIN; INSERT INTO public.t VALUES (2)").await?;
+        first.execute("COMMIT").await?;
+        until("decoding starts there", async || {
+            on_a.checkpoint().await?;
+            feeder.execute(&read_rows(1)).await.or(feeder.execute(&read_rows(0)).await)?;
+            Ok(on_a.logical_slots().await?[0].restart_lsn > start)
+        })
+        .await?;
+        on_a.checkpoint().await?;
+        let copy = on_a.copy_logical_slot("feed").await?;
+        second.execute("INSERT INTO public.t VALUES (3); COMMIT").await?;
+        caught_up(&on_a, &on_b).await?;
+        b.stop();
+        b.instance.install_logical_slot(&copy)?;
+        let on_b = b.start(&standby).await?;
+        a.crash();
+        b.instance.write_config(&primary).await?;
+        on_b.promote().await?;
+        let reader = b.instance.session_in(&admin, "d").await?;
+        reader.execute(&read_rows(2)).await?;
+        Ok(())
+    }
 }

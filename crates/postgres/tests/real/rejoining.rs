@@ -105,45 +105,49 @@ async fn a_diverged_primary_is_salvaged_and_rewound() -> Result<()> {
     follow(&mut b, &mut a).await
 }
 
-#[tokio::test]
-async fn a_standby_that_was_ahead_is_rewound_too() -> Result<()> {
-    let root = temp_dir();
-    let (mut a, mut b) = pair(root.path()).await?;
-    let mut c = Server::empty(root.path(), "c");
-    let on_a = a.session().await?;
-    on_a.ensure_slots(&[member("b"), member("c")].into()).await?;
-    c.instance.clone_from(&a.as_upstream(), &CloneOptions::default(), |_| ()).await?;
-    let on_c = c.start(&c.standby_settings(Some(&a))).await?;
-    caught_up(&on_a, &on_c).await?;
+mod full {
+    use super::*;
 
-    // b receives less than c but is promoted; c crashes.
-    let on_b = b.session().await?;
-    b.reconfigure(&on_b, &b.standby_settings(None)).await?;
-    until("b is fenced", async || Ok(on_b.fence_position().await?.is_some())).await?;
-    on_a.execute("INSERT INTO t SELECT generate_series(1, 5000)").await?;
-    caught_up(&on_a, &on_c).await?;
-    a.crash();
-    c.crash();
-    b.instance.write_config(&b.primary_settings()).await?;
-    on_b.promote().await?;
-    on_b.checkpoint().await?;
-    on_b.ensure_slots(&[member("a"), member("c")].into()).await?;
+    #[tokio::test]
+    async fn a_standby_that_was_ahead_is_rewound_too() -> Result<()> {
+        let root = temp_dir();
+        let (mut a, mut b) = pair(root.path()).await?;
+        let mut c = Server::empty(root.path(), "c");
+        let on_a = a.session().await?;
+        on_a.ensure_slots(&[member("b"), member("c")].into()).await?;
+        c.instance.clone_from(&a.as_upstream(), &CloneOptions::default(), |_| ()).await?;
+        let on_c = c.start(&c.standby_settings(Some(&a))).await?;
+        caught_up(&on_a, &on_c).await?;
 
-    let own = c.instance.end_of_wal().await?;
-    let theirs = c.instance.history_of(&b.as_upstream(), &secrets().admin).await?;
-    assert!(matches!(
-        divergence(&c.instance.timeline_history(own.0)?, own.1, &theirs),
-        Divergence::At { .. }
-    ));
-    c.instance.rewind(&b.as_upstream(), &secrets().admin).await?;
-    follow(&mut c, &mut b).await?;
+        // b receives less than c but is promoted; c crashes.
+        let on_b = b.session().await?;
+        b.reconfigure(&on_b, &b.standby_settings(None)).await?;
+        until("b is fenced", async || Ok(on_b.fence_position().await?.is_some())).await?;
+        on_a.execute("INSERT INTO t SELECT generate_series(1, 5000)").await?;
+        caught_up(&on_a, &on_c).await?;
+        a.crash();
+        c.crash();
+        b.instance.write_config(&b.primary_settings()).await?;
+        on_b.promote().await?;
+        on_b.checkpoint().await?;
+        on_b.ensure_slots(&[member("a"), member("c")].into()).await?;
 
-    // An interrupted rewind is detected, and a clone replaces the data.
-    fs::write(a.instance.layout.config_dir.join("rewind-unfinished"), "")?;
-    assert_eq!(a.instance.inspect(), DataDir::Foreign(Foreign::Unfinished));
-    a.instance.clone_from(&b.as_upstream(), &CloneOptions::default(), |_| ()).await?;
-    assert!(matches!(a.instance.inspect(), DataDir::Present(_)));
-    let left: Vec<_> = fs::read_dir(root.path().join("a"))?.flatten().collect();
-    assert_eq!(left.len(), 6, "data, config, run, salvage, log, tls: {left:?}");
-    follow(&mut a, &mut b).await
+        let own = c.instance.end_of_wal().await?;
+        let theirs = c.instance.history_of(&b.as_upstream(), &secrets().admin).await?;
+        assert!(matches!(
+            divergence(&c.instance.timeline_history(own.0)?, own.1, &theirs),
+            Divergence::At { .. }
+        ));
+        c.instance.rewind(&b.as_upstream(), &secrets().admin).await?;
+        follow(&mut c, &mut b).await?;
+
+        // An interrupted rewind is detected, and a clone replaces the data.
+        fs::write(a.instance.layout.config_dir.join("rewind-unfinished"), "")?;
+        assert_eq!(a.instance.inspect(), DataDir::Foreign(Foreign::Unfinished));
+        a.instance.clone_from(&b.as_upstream(), &CloneOptions::default(), |_| ()).await?;
+        assert!(matches!(a.instance.inspect(), DataDir::Present(_)));
+        let left: Vec<_> = fs::read_dir(root.path().join("a"))?.flatten().collect();
+        assert_eq!(left.len(), 6, "data, config, run, salvage, log, tls: {left:?}");
+        follow(&mut a, &mut b).await
+    }
 }

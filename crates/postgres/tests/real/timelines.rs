@@ -91,19 +91,23 @@ async fn two_standbys_promoted_at_different_generations_get_different_timelines(
     Ok(())
 }
 
-#[tokio::test]
-async fn timelines_differ_after_adoption_on_a_high_timeline() -> Result<()> {
-    let root = temp_dir();
-    let mut a = Server::new(root.path(), "a").await;
-    // The server was restored and promoted twice before its adoption.
-    for expected in [2, 3] {
-        let session = a.start(&a.standby_settings(None)).await?;
-        session.promote().await?;
-        session.checkpoint().await?;
-        assert_eq!(session.position().await?.0, Timeline(expected));
-        a.stop();
+mod full {
+    use super::*;
+
+    #[tokio::test]
+    async fn timelines_differ_after_adoption_on_a_high_timeline() -> Result<()> {
+        let root = temp_dir();
+        let mut a = Server::new(root.path(), "a").await;
+        // The server was restored and promoted twice before its adoption.
+        for expected in [2, 3] {
+            let session = a.start(&a.standby_settings(None)).await?;
+            session.promote().await?;
+            session.checkpoint().await?;
+            assert_eq!(session.position().await?.0, Timeline(expected));
+            a.stop();
+        }
+        a.start(&a.primary_settings()).await?;
+        assert_eq!(two_promotions(root.path(), &mut a).await?, [Timeline(4), Timeline(5)]);
+        Ok(())
     }
-    a.start(&a.primary_settings()).await?;
-    assert_eq!(two_promotions(root.path(), &mut a).await?, [Timeline(4), Timeline(5)]);
-    Ok(())
 }

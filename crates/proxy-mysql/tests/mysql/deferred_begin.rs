@@ -85,12 +85,12 @@ async fn only_a_plain_begin_is_deferred() {
 /// Checked with and without session state tracking.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn deferred_begin_response_matches_the_server() {
-    let pair = pair();
-    let routed = routed(&pair.old);
+    let old = MariaDb::new("old");
+    let routed = routed(&old);
     let query = |text: &str| packet(0, &[&[command::QUERY], text.as_bytes()].concat());
     for more in [0, capability::SESSION_TRACK] {
         let mut answers = Vec::new();
-        for address in [SocketAddr::from(([127, 0, 0, 1], pair.old.port)), routed.address] {
+        for address in [SocketAddr::from(([127, 0, 0, 1], old.port)), routed.address] {
             let (mut client, _) = raw_with(address, more).await;
             let mode = query("set session sql_mode = 'ANSI_QUOTES,NO_BACKSLASH_ESCAPES'");
             client.write_all(&mode).await.unwrap();
@@ -134,10 +134,10 @@ async fn lost_first_statement_is_replayed() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn earlier_settings_apply_to_deferred_transaction() {
-    let pair = pair();
-    let routed = routed(&pair.old);
+    let old = MariaDb::new("old");
+    let routed = routed(&old);
     let mut client = connect(routed.address).await;
-    let mut other = pair.old.direct().await;
+    let mut other = old.direct().await;
     other.query_drop("begin; insert into t (what) values ('dirty')").await.unwrap();
     for (output, seen) in [("set transaction isolation level read uncommitted", "1"), ("do 1", "0")]
     {
@@ -156,20 +156,20 @@ async fn earlier_settings_apply_to_deferred_transaction() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn reset_discards_deferred_begin() {
-    let pair = pair();
-    let routed = routed(&pair.old);
+    let old = MariaDb::new("old");
+    let routed = routed(&old);
     let mut client = connect(routed.address).await;
     client.query_drop("begin").await.unwrap();
     client.reset().await.unwrap();
     client.query_drop("insert into app.t (what) values ('reset')").await.unwrap();
-    let mut direct = pair.old.direct().await;
+    let mut direct = old.direct().await;
     assert_eq!(one(&mut direct, "select count(*) from t where what = 'reset'").await, "1");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn rejected_begin_is_reported_with_next_statement() {
-    let pair = pair();
-    let routed = routed(&pair.old);
+    let old = MariaDb::new("old");
+    let routed = routed(&old);
     let mut client = try_connect(routed.address, "limited").await.unwrap();
     for _ in 0..40 {
         drop(client.query_drop("do 1").await);

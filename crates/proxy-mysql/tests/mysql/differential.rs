@@ -82,11 +82,11 @@ struct Rig {
 }
 
 impl Rig {
-    async fn run(&self) {
+    async fn run(&self, rounds: u64) {
         let number = |name| std::env::var(name).ok().map(|text| text.parse::<u64>().unwrap());
         let seeds = match number("SEMPRE_SEED") {
             Some(seed) => seed..seed + 1,
-            None => 0..number("SEMPRE_ROUNDS").unwrap_or(ROUNDS),
+            None => 0..number("SEMPRE_ROUNDS").unwrap_or(rounds),
         };
         let addresses = [([127, 0, 0, 1], self.target.port).into(), self.reference];
         let mut admins = Vec::new();
@@ -171,18 +171,27 @@ impl Rig {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_migrated_mariadb_session_equals_a_direct_one_or_is_refused() {
+async fn with_mariadb(rounds: u64) {
     let [server, reference] = MariaDb::own(["routed", "direct"]).await;
     for server in [&server, &reference] {
         server.administer(&[corpus::SCHEMA, corpus::SCHEMA_OF_MARIADB].concat());
     }
     let (routed, target) = (routed(&server), server.target());
-    Rig { routed, target, reference: reference.address(), is_mysql: false }.run().await;
+    Rig { routed, target, reference: reference.address(), is_mysql: false }.run(rounds).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_migrated_mariadb_session_equals_a_direct_one_or_is_refused() {
+    with_mariadb(ROUNDS / 3).await;
 }
 
 mod full {
     use super::*;
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn migrated_mariadb_sessions_equal_direct_ones_in_all_rounds() {
+        with_mariadb(ROUNDS).await;
+    }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
     #[ignore = "needs MySQL"]
@@ -193,7 +202,7 @@ mod full {
         }
         let routed = routed_with(MySqlSettings::default(), server.target());
         Rig { routed, target: server.target(), reference: reference.address(), is_mysql: true }
-            .run()
+            .run(ROUNDS)
             .await;
     }
 }

@@ -368,16 +368,16 @@ async fn a_commit_is_answered_before_its_session_ends() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn shutdown_reports_unknown_outcome_for_in_flight_write() {
-    let pair = pair();
+    let old = MariaDb::new("old");
     // Use a separate table, because the statement keeps running and other tests lock theirs.
-    pair.old.direct().await.query_drop("create table left_behind (a int)").await.unwrap();
+    old.direct().await.query_drop("create table left_behind (a int)").await.unwrap();
     for (sql, number) in
         [("insert into left_behind values (sleep(63))", 1180), ("select sleep(63)", 1053)]
     {
-        let routed = routed(&pair.old);
+        let routed = routed(&old);
         let mut client = connect(routed.address).await;
         let runs = tokio::spawn(async move { client.query_drop(sql).await });
-        pair.old.until_running(sql).await;
+        old.until_running(sql).await;
         routed.router.shutdown().await;
         assert_eq!(code(runs.await.unwrap()).0, number, "{sql}");
     }

@@ -85,18 +85,18 @@ async fn long_data_arrives_completely_or_fails() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_planned_switchover_waits_for_the_rest_of_a_parameter() {
-    let pair = pair();
-    let routed = routed(&pair.old);
+    let old = MariaDb::new("old");
+    let routed = routed(&old);
     let mut client =
         LongDataClient::new(routed.address, "insert into app.t (what) values (?)").await;
     let mut idle = connect(routed.address).await;
     let connection = one(&mut idle, "select connection_id()").await;
     client.part("all in ").await;
     routed.change(|table| table.draining = true);
-    pair.old.until_left(&connection).await;
+    old.until_left(&connection).await;
     client.part("one").await;
     assert_eq!(client.run().await, Ok(()));
-    let mut direct = pair.old.direct().await;
+    let mut direct = old.direct().await;
     assert_eq!(one(&mut direct, "select count(*) from t where what = 'all in one'").await, "1");
 }
 

@@ -84,61 +84,67 @@ async fn crash_preserves_or_reports_state_from_stored_code() {
     assert_eq!(refused.err().map(|failure| failure.code), Some(1184));
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn many_tables_delay_no_statement_and_lose_no_last_value_silently() {
-    let [server] = with_schema(["only"]).await;
-    // Such a table is only its definition file, so links multiply it quickly.
-    server.administer("create table d.model (id int) engine = memory");
-    let dir = server.path("data").join("d");
-    for copy in 0..4 {
-        let model = dir.join(format!("copy{copy}.frm"));
-        std::fs::copy(dir.join("model.frm"), &model).unwrap();
-        std::fs::set_permissions(&model, std::os::unix::fs::PermissionsExt::from_mode(0o644))
-            .unwrap();
-        for link in 0..25_000 {
-            std::fs::hard_link(&model, dir.join(format!("t{copy}_{link}.frm"))).unwrap();
+mod full {
+    use super::*;
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn many_tables_delay_no_statement_and_lose_no_last_value_silently() {
+        let [server] = with_schema(["only"]).await;
+        // Such a table is only its definition file, so links multiply it quickly.
+        server.administer("create table d.model (id int) engine = memory");
+        let dir = server.path("data").join("d");
+        for copy in 0..4 {
+            let model = dir.join(format!("copy{copy}.frm"));
+            std::fs::copy(dir.join("model.frm"), &model).unwrap();
+            std::fs::set_permissions(&model, std::os::unix::fs::PermissionsExt::from_mode(0o644))
+                .unwrap();
+            for link in 0..25_000 {
+                std::fs::hard_link(&model, dir.join(format!("t{copy}_{link}.frm"))).unwrap();
+            }
         }
-    }
-    let routed = routed(&server);
-    let mut admin = Plain::connect(server.address(), "tester").await;
-    let mut session = Plain::connect(routed.address, "tester").await;
-    session.run("insert into d.numbered values ()").await;
-    switch_over(&routed, &mut admin, server.target()).await;
-    assert_eq!(session.value("(select count(*) from d.numbered)").await, "1");
-    let opened = "(select variable_value < 50000 from information_schema.global_status \
-        where variable_name = 'Opened_table_definitions')";
-    assert_eq!(admin.value(opened).await, "1", "the router has read all definitions");
-    let answer = session.query("select previous value for d.s").await;
-    assert!(answer.starts_with("ERROR 1053") && answer.contains("LASTVAL"), "{answer}");
-
-    // A session that stays has the list read on a second connection.
-    let mut user = Plain::connect(routed.address, "tester").await;
-    let mut other = Plain::connect(routed.address, "tester").await;
-    user.run("insert into d.numbered values ()").await;
-    let lists = "(select count(*) from information_schema.processlist \
-        where info like 'SET STATEMENT max_statement_time=600%')";
-    admin.until(lists).await;
-    other.run("call d.nothing()").await;
-    assert_eq!(admin.value(lists).await, "1", "the statement waited for the list");
-    admin.until(&format!("({lists} = 0)")).await;
-    switch_over(&routed, &mut admin, server.target()).await;
-    let answer = user.value("1").await;
-    assert!(answer.starts_with("ERROR 1053") && answer.contains("LASTVAL"), "{answer}");
-    assert_eq!(other.value("lastval(d.s) is null").await, "1");
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "needs MySQL"]
-async fn mysql_names_a_lock_or_variable_of_a_routine_at_a_switchover() {
-    let server = tokio::task::spawn_blocking(|| MySql::new("only")).await.unwrap();
-    server.administer(&[corpus::SCHEMA, corpus::SCHEMA_OF_MYSQL].concat());
-    let routed = routed_with(MySqlSettings::default(), server.target());
-    let mut admin = Plain::connect(server.address(), "tester").await;
-    for (statement, lost) in [("call d.take_lock()", "GET_LOCK"), ("do d.assign()", "@assigned")] {
+        let routed = routed(&server);
+        let mut admin = Plain::connect(server.address(), "tester").await;
         let mut session = Plain::connect(routed.address, "tester").await;
-        session.run(statement).await;
+        session.run("insert into d.numbered values ()").await;
         switch_over(&routed, &mut admin, server.target()).await;
-        let answer = session.query("select @assigned").await;
-        assert!(answer.starts_with("ERROR 1053") && answer.contains(lost), "{answer}");
+        assert_eq!(session.value("(select count(*) from d.numbered)").await, "1");
+        let opened = "(select variable_value < 50000 from information_schema.global_status \
+            where variable_name = 'Opened_table_definitions')";
+        assert_eq!(admin.value(opened).await, "1", "the router has read all definitions");
+        let answer = session.query("select previous value for d.s").await;
+        assert!(answer.starts_with("ERROR 1053") && answer.contains("LASTVAL"), "{answer}");
+
+        // A session that stays has the list read on a second connection.
+        let mut user = Plain::connect(routed.address, "tester").await;
+        let mut other = Plain::connect(routed.address, "tester").await;
+        user.run("insert into d.numbered values ()").await;
+        let lists = "(select count(*) from information_schema.processlist \
+            where info like 'SET STATEMENT max_statement_time=600%')";
+        admin.until(lists).await;
+        other.run("call d.nothing()").await;
+        assert_eq!(admin.value(lists).await, "1", "the statement waited for the list");
+        admin.until(&format!("({lists} = 0)")).await;
+        switch_over(&routed, &mut admin, server.target()).await;
+        let answer = user.value("1").await;
+        assert!(answer.starts_with("ERROR 1053") && answer.contains("LASTVAL"), "{answer}");
+        assert_eq!(other.value("lastval(d.s) is null").await, "1");
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    #[ignore = "needs MySQL"]
+    async fn mysql_names_a_lock_or_variable_of_a_routine_at_a_switchover() {
+        let server = tokio::task::spawn_blocking(|| MySql::new("only")).await.unwrap();
+        server.administer(&[corpus::SCHEMA, corpus::SCHEMA_OF_MYSQL].concat());
+        let routed = routed_with(MySqlSettings::default(), server.target());
+        let mut admin = Plain::connect(server.address(), "tester").await;
+        for (statement, lost) in
+            [("call d.take_lock()", "GET_LOCK"), ("do d.assign()", "@assigned")]
+        {
+            let mut session = Plain::connect(routed.address, "tester").await;
+            session.run(statement).await;
+            switch_over(&routed, &mut admin, server.target()).await;
+            let answer = session.query("select @assigned").await;
+            assert!(answer.starts_with("ERROR 1053") && answer.contains(lost), "{answer}");
+        }
     }
 }

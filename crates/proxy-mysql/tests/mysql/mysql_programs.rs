@@ -169,44 +169,49 @@ fn dump(option: &str) -> Vec<&str> {
     [&APP[..], &[option], &what, &["--skip-dump-date", "--databases", "kept"]].concat()
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "needs MySQL"]
-async fn a_dump_is_the_same_and_can_be_restored() {
-    let [old, new] = two().await;
-    let (from, to) = (before([&old]), before([&new]));
-    let (mysql, mysqldump) = (own("bin/mysql"), own("bin/mysqldump"));
-    stdout(&program(&mysql, from.address, &asking(&APP, KEPT)).await);
-    let addresses = Addresses { direct: old.address(), routed: from.address };
-    // Include the binary log position and the GTID set.
-    let taken = addresses.same("mysqldump", &dump("--source-data=2")).await;
-    let text = stdout(&taken);
-    for part in ["GTID_PURGED", "SOURCE_LOG_FILE", "`loud`", "`twice`", "`later`", "`add_two`"] {
-        assert!(text.contains(part), "{part} is missing: {text}");
-    }
-    let mut file = tempfile::tempfile().unwrap();
-    file.write_all(&taken.stdout).unwrap();
-    file.rewind().unwrap();
-    stdout(&program_fed(&mysql, to.address, &APP, file.into()).await);
-    let all = dump("--set-gtid-purged=OFF");
-    let there = program(&mysqldump, old.address(), &all).await;
-    let here = program(&mysqldump, to.address, &all).await;
-    assert_eq!(stdout(&here), stdout(&there));
-}
+mod full {
+    use super::*;
 
-/// Since version 9, MySQL's programs need a plugin to log in to MariaDB, which some installations
-/// lack.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "needs MySQL and mysql_native_password"]
-async fn mysql_programs_work_with_routed_mariadb() {
-    let server = tokio::task::spawn_blocking(|| MariaDb::new("old")).await.unwrap();
-    let routed = routed(&server);
-    let direct = ([127, 0, 0, 1], server.port).into();
-    let addresses = Addresses { direct, routed: routed.address };
-    let plugins = format!("--plugin-dir={}", own("lib/mysql/plugin"));
-    let login = [&APP[..], &[plugins.as_str()]].concat();
-    let out = addresses.same("mysql", &asking(&login, "do 1")).await;
-    assert!(out.status.success(), "{out:?}");
-    addresses.statements(&login).await;
-    let dump = ["--single-transaction", "--no-tablespaces", "--skip-dump-date", "app", "t"];
-    addresses.same("mysqldump", &[&login[..], &dump].concat()).await;
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    #[ignore = "needs MySQL"]
+    async fn a_dump_is_the_same_and_can_be_restored() {
+        let [old, new] = two().await;
+        let (from, to) = (before([&old]), before([&new]));
+        let (mysql, mysqldump) = (own("bin/mysql"), own("bin/mysqldump"));
+        stdout(&program(&mysql, from.address, &asking(&APP, KEPT)).await);
+        let addresses = Addresses { direct: old.address(), routed: from.address };
+        // Include the binary log position and the GTID set.
+        let taken = addresses.same("mysqldump", &dump("--source-data=2")).await;
+        let text = stdout(&taken);
+        for part in ["GTID_PURGED", "SOURCE_LOG_FILE", "`loud`", "`twice`", "`later`", "`add_two`"]
+        {
+            assert!(text.contains(part), "{part} is missing: {text}");
+        }
+        let mut file = tempfile::tempfile().unwrap();
+        file.write_all(&taken.stdout).unwrap();
+        file.rewind().unwrap();
+        stdout(&program_fed(&mysql, to.address, &APP, file.into()).await);
+        let all = dump("--set-gtid-purged=OFF");
+        let there = program(&mysqldump, old.address(), &all).await;
+        let here = program(&mysqldump, to.address, &all).await;
+        assert_eq!(stdout(&here), stdout(&there));
+    }
+
+    /// Since version 9, MySQL's programs need a plugin to log in to MariaDB, which some installations
+    /// lack.
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    #[ignore = "needs MySQL and mysql_native_password"]
+    async fn mysql_programs_work_with_routed_mariadb() {
+        let server = tokio::task::spawn_blocking(|| MariaDb::new("old")).await.unwrap();
+        let routed = routed(&server);
+        let direct = ([127, 0, 0, 1], server.port).into();
+        let addresses = Addresses { direct, routed: routed.address };
+        let plugins = format!("--plugin-dir={}", own("lib/mysql/plugin"));
+        let login = [&APP[..], &[plugins.as_str()]].concat();
+        let out = addresses.same("mysql", &asking(&login, "do 1")).await;
+        assert!(out.status.success(), "{out:?}");
+        addresses.statements(&login).await;
+        let dump = ["--single-transaction", "--no-tablespaces", "--skip-dump-date", "app", "t"];
+        addresses.same("mysqldump", &[&login[..], &dump].concat()).await;
+    }
 }

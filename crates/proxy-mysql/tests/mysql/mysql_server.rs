@@ -79,25 +79,6 @@ const ENCRYPTED: [&str; 3] = ["--ssl", "-uapp", "-psecret"];
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs MySQL"]
-async fn mysql_transaction_begins_on_server_of_first_statement() {
-    let servers = two().await;
-    let routed = before(servers.each_ref());
-    let [old, new] = servers.each_ref().map(|server| server.target());
-    let mut client = Client::new(routed.address, &ENCRYPTED);
-    assert_eq!(client.ask("select @@report_host"), "old");
-    fail_over_to(&routed, new.clone());
-    assert_eq!(client.ask("create table app.b (a int); select @@report_host"), "new");
-    fail_over_to(&routed, old);
-    assert_eq!(client.ask("select @@report_host; begin"), "old");
-    fail_over_to(&routed, new);
-    let rolls_back = "insert into app.b values (1); rollback; select count(*) from app.b";
-    assert_eq!(client.ask(rolls_back), "0");
-    assert_eq!(client.ask("select @@report_host"), "new");
-    assert!(client.leaves());
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "needs MySQL"]
 async fn session_with_caching_sha2_password_migrates() {
     let [old, new] = two().await;
     let client_tls = ClientTls { config: Arc::new(served().0), always: true, required: false };
@@ -153,4 +134,27 @@ async fn a_client_that_encrypts_is_encrypted_up_to_mysql() {
     // login.
     let mut client = tokio::net::TcpStream::connect(routed.address).await.unwrap();
     assert_eq!(Greeting::decode(&read_packet(&mut client).await).unwrap().plugin, CACHING_SHA2);
+}
+
+mod full {
+    use super::*;
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    #[ignore = "needs MySQL"]
+    async fn mysql_transaction_begins_on_server_of_first_statement() {
+        let servers = two().await;
+        let routed = before(servers.each_ref());
+        let [old, new] = servers.each_ref().map(|server| server.target());
+        let mut client = Client::new(routed.address, &ENCRYPTED);
+        assert_eq!(client.ask("select @@report_host"), "old");
+        fail_over_to(&routed, new.clone());
+        assert_eq!(client.ask("create table app.b (a int); select @@report_host"), "new");
+        fail_over_to(&routed, old);
+        assert_eq!(client.ask("select @@report_host; begin"), "old");
+        fail_over_to(&routed, new);
+        let rolls_back = "insert into app.b values (1); rollback; select count(*) from app.b";
+        assert_eq!(client.ask(rolls_back), "0");
+        assert_eq!(client.ask("select @@report_host"), "new");
+        assert!(client.leaves());
+    }
 }

@@ -10,13 +10,13 @@ use mysql_async::prelude::Queryable;
 /// no special privileges.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn abandoned_transaction_is_killed_after_network_failure() {
-    let pair = pair();
-    start_silent_relay(pair.old.port).await;
-    let routed = routed(&pair.old);
-    let mut way = pair.old.target();
+    let old = MariaDb::new("old");
+    start_silent_relay(old.port).await;
+    let routed = routed(&old);
+    let mut way = old.target();
     way.hosts = vec!["127.0.0.2".into()];
     routed.change(|table| table.primary = Some(way));
-    let mut admin = pair.old.direct().await;
+    let mut admin = old.direct().await;
     let rows =
         "create table held (id int primary key, a int); insert into held values (1, 0), (2, 0)";
     admin.query_drop(rows).await.unwrap();
@@ -33,10 +33,10 @@ async fn abandoned_transaction_is_killed_after_network_failure() {
     leaves.query_drop("update held set a = 1 where id = 2").await.unwrap();
     let update = "update held set a = 2 where id = 1";
     let waiting = tokio::spawn(async move { (waits.query_drop(update).await, waits) });
-    pair.old.until_running(update).await;
+    old.until_running(update).await;
 
     routed.change(|table| {
-        table.primary = Some(pair.old.target());
+        table.primary = Some(old.target());
         table.dead_hosts = vec!["127.0.0.2".into()];
     });
     until("all are cut", || routed.stats().cut == 3).await;

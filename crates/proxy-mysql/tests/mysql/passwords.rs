@@ -18,8 +18,8 @@ const CIPHER: &str = "select variable_value <> '' from information_schema.sessio
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn wrong_password_gets_the_servers_error() {
-    let pair = pair();
-    for routed in [routed(&pair.old), routed_with(MySqlSettings::default(), pair.old.target())] {
+    let old = MariaDb::new("old");
+    for routed in [routed(&old), routed_with(MySqlSettings::default(), old.target())] {
         for user in ["app", "nobody", "signing"] {
             let user = format!("-u{user}");
             let arguments = [&user, "-pwrong", "-e", "select 1"];
@@ -63,9 +63,9 @@ impl Accounts for Outdated {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn new_password_works_while_account_lookup_is_stale() {
-    let pair = pair();
+    let old = MariaDb::new("old");
     let settings = MySqlSettings { accounts: Some(Arc::new(Outdated)), ..MySqlSettings::default() };
-    let routed = routed_with(settings, pair.old.target());
+    let routed = routed_with(settings, old.target());
     let mut client = connect(routed.address).await;
     assert_eq!(server_of(&mut client).await, "old");
     let out = program("mariadb", routed.address, &["-uapp", "-pwrong", "-e", "select 1"]).await;
@@ -126,14 +126,14 @@ async fn ed25519_session_migrates_with_ask_passwords() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn tls_client_gets_tls_to_the_server() {
-    let pair = pair();
+    let old = MariaDb::new("old");
     let tls = ClientTls { config: Arc::new(served().0), always: true, required: true };
     let settings = MySqlSettings {
         client_tls: Some(tls),
-        server_tls: ServerTls::AsClient(Arc::new(trusting([&pair.old.certificate]))),
+        server_tls: ServerTls::AsClient(Arc::new(trusting([&old.certificate]))),
         ..MySqlSettings::default()
     };
-    let routed = routed_with(settings, pair.old.target());
+    let routed = routed_with(settings, old.target());
     for user in ["-uapp", "-usigning"] {
         let arguments = ["--ssl", user, "-psecret", "-N", "-e", CIPHER];
         assert_eq!(stdout(&program("mariadb", routed.address, &arguments).await), "1");
@@ -182,15 +182,15 @@ mod full {
     #[ignore = "needs a MariaDB 11.4 client"]
     async fn new_mariadb_client_accepts_self_signed_certificate() {
         let client = std::env::var("SEMPRE_MARIADB").expect("SEMPRE_MARIADB names the client");
-        let pair = pair();
+        let old = MariaDb::new("old");
         let tls = ClientTls { config: Arc::new(served().0), always: true, required: true };
         let settings = MySqlSettings {
             client_tls: Some(tls),
-            server_tls: ServerTls::AsClient(Arc::new(trusting([&pair.old.certificate]))),
-            accounts: Some(Arc::new(accounts(&pair.old))),
+            server_tls: ServerTls::AsClient(Arc::new(trusting([&old.certificate]))),
+            accounts: Some(Arc::new(accounts(&old))),
             ..MySqlSettings::default()
         };
-        let routed = routed_with(settings, pair.old.target());
+        let routed = routed_with(settings, old.target());
         let arguments = ["-uapp", "-psecret", "-N", "-e", "select current_user()"];
         assert_eq!(stdout(&program(&client, routed.address, &arguments).await), "app@%");
     }

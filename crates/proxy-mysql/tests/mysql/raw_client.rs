@@ -75,8 +75,8 @@ pub async fn rows(stream: &mut TcpStream) -> Vec<Vec<u8>> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn pipelined_commands_are_answered_in_order() {
-    let pair = pair();
-    let routed = routed(&pair.old);
+    let old = MariaDb::new("old");
+    let routed = routed(&old);
     let mut client = raw(routed.address).await;
     let query = |text: &str| packet(0, &[&[command::QUERY], text.as_bytes()].concat());
     let prepare = |text: &str| packet(0, &[&[command::PREPARE], text.as_bytes()].concat());
@@ -106,16 +106,15 @@ async fn pipelined_commands_are_answered_in_order() {
 /// The pipelined execute must not run the statement that was prepared earlier.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn killed_prepare_does_not_execute_earlier_statement() {
-    let pair = pair();
-    let routed = routed(&pair.old);
-    let (mut reads, mut drops, mut kills) =
-        tokio::join!(pair.old.direct(), pair.old.direct(), pair.old.direct());
+    let old = MariaDb::new("old");
+    let routed = routed(&old);
+    let (mut reads, mut drops, mut kills) = tokio::join!(old.direct(), old.direct(), old.direct());
     reads.query_drop("create table late (a int)").await.unwrap();
     reads.query_drop("begin").await.unwrap();
     reads.query_drop("select a from late").await.unwrap();
     let drop_it = "drop table late";
     let dropped = tokio::spawn(async move { drops.query_drop(drop_it).await });
-    pair.old.until_blocked(drop_it).await;
+    old.until_blocked(drop_it).await;
 
     let mut client = raw(routed.address).await;
     let prepare = |text: &str| packet(0, &[&[command::PREPARE], text.as_bytes()].concat());
@@ -124,7 +123,7 @@ async fn killed_prepare_does_not_execute_earlier_statement() {
     assert_eq!(read_packet(&mut client).await[0], 0);
     let late = "select a from app.late";
     client.write_all(&[prepare(late), execute].concat()).await.unwrap();
-    pair.old.until_blocked(late).await;
+    old.until_blocked(late).await;
     let whose = "select id from information_schema.processlist where locate";
     let connection = one(&mut kills, &format!("{whose}('{late}', info) = 1")).await;
     kills.query_drop(format!("kill query {connection}")).await.unwrap();
@@ -138,8 +137,8 @@ async fn killed_prepare_does_not_execute_earlier_statement() {
 /// Command-line clients use these commands for column name completion and for `status`.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn field_list_and_statistics_are_forwarded() {
-    let pair = pair();
-    let routed = routed(&pair.old);
+    let old = MariaDb::new("old");
+    let routed = routed(&old);
     let mut client = raw(routed.address).await;
     client.write_all(&packet(0, &[&[command::INIT_DB], &b"app"[..]].concat())).await.unwrap();
     assert_eq!(read_packet(&mut client).await[0], 0);
@@ -156,8 +155,8 @@ async fn field_list_and_statistics_are_forwarded() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn protocol_violations_close_the_connection() {
-    let pair = pair();
-    let routed = routed(&pair.old);
+    let old = MariaDb::new("old");
+    let routed = routed(&old);
     for output in [&b"GET / HTTP/1.1\r\n\r\n"[..], &[0; 64], &[255; 64], &packet(1, &[7; 40]), b""]
     {
         let mut client = TcpStream::connect(routed.address).await.unwrap();

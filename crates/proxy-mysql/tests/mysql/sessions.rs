@@ -12,8 +12,8 @@ use tokio::{io::AsyncWriteExt, time::timeout};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn texts_and_prepared_statements_work() {
-    let pair = pair();
-    let routed = routed(&pair.old);
+    let old = MariaDb::new("old");
+    let routed = routed(&old);
     let mut client = connect(routed.address).await;
     assert_eq!(server_of(&mut client).await, "old");
     let row: (i64, String) =
@@ -40,8 +40,8 @@ async fn texts_and_prepared_statements_work() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_command_line_works() {
-    let pair = pair();
-    let routed = routed(&pair.old);
+    let old = MariaDb::new("old");
+    let routed = routed(&old);
     let client = async |arguments: &[&str]| {
         let all = [&["-uapp", "-psecret", "-N", "app"], arguments].concat();
         program("mariadb", routed.address, &all).await
@@ -66,7 +66,7 @@ async fn the_command_line_works() {
     // A dump is the same with and without routing.
     let dump = ["-uapp", "-psecret", "--single-transaction", "--skip-dump-date", "app", "loaded"];
     let through = program("mariadb-dump", routed.address, &dump).await;
-    let direct = program("mariadb-dump", ([127, 0, 0, 1], pair.old.port).into(), &dump).await;
+    let direct = program("mariadb-dump", ([127, 0, 0, 1], old.port).into(), &dump).await;
     assert!(stdout(&through).contains("100000"));
     assert_eq!(stdout(&through), stdout(&direct));
     stdout(&client(&["-e", "drop table loaded"]).await);
@@ -74,15 +74,15 @@ async fn the_command_line_works() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn client_can_kill_query_of_another_client() {
-    let pair = pair();
-    let routed = routed(&pair.old);
+    let old = MariaDb::new("old");
+    let routed = routed(&old);
     let (mut one_client, mut other) =
         tokio::join!(connect(routed.address), connect(routed.address));
     let number = one_client.id();
     let (long, kill) = ("select sleep(61)", format!("kill query {number}"));
     for is_prepared in [false, true] {
         let runs = tokio::spawn(async move { (one_client.query_drop(long).await, one_client) });
-        pair.old.until_running(long).await;
+        old.until_running(long).await;
         match is_prepared {
             false => other.query_drop(kill.as_str()).await.unwrap(),
             true => other.exec_drop(kill.as_str(), ()).await.unwrap(),
@@ -94,13 +94,13 @@ async fn client_can_kill_query_of_another_client() {
     }
     // COM_PROCESS_KILL also ends a connection.
     let runs = tokio::spawn(async move { one_client.query_drop(long).await });
-    pair.old.until_running(long).await;
+    old.until_running(long).await;
     let mut raw = raw(routed.address).await;
     let kill = [&[command::PROCESS_KILL], &number.to_le_bytes()[..]].concat();
     raw.write_all(&packet(0, &kill)).await.unwrap();
     assert_eq!(read_packet(&mut raw).await[0], 0);
     assert!(runs.await.unwrap().is_err());
-    pair.old.until_left(&number.to_string()).await;
+    old.until_left(&number.to_string()).await;
 }
 
 /// The leader of a group commit waits on behalf of the whole group.

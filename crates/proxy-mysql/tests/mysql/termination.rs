@@ -91,15 +91,6 @@ async fn mariadb_ends_a_routed_session_like_a_direct_one() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "needs MySQL"]
-async fn mysql_ends_a_routed_session_like_a_direct_one() {
-    let server = tokio::task::spawn_blocking(|| MySql::new("only")).await.unwrap();
-    server.administer(SETUP);
-    let routed = routed_with(MySqlSettings::default(), server.target());
-    compare(&routed, server.address(), &ENDINGS).await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn kill_after_a_migration_hits_the_intended_session() {
     let [old, new] = MariaDb::own(["old", "new"]).await;
     for server in [&old, &new] {
@@ -141,4 +132,17 @@ async fn kill_after_a_migration_hits_the_intended_session() {
     killer.run(&format!("kill {id}")).await;
     assert_eq!(namesake.answer(ResponseKind::Results).await, CLOSED);
     moved.run("do 1").await;
+}
+
+mod full {
+    use super::*;
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    #[ignore = "needs MySQL"]
+    async fn mysql_ends_a_routed_session_like_a_direct_one() {
+        let server = tokio::task::spawn_blocking(|| MySql::new("only")).await.unwrap();
+        server.administer(SETUP);
+        let routed = routed_with(MySqlSettings::default(), server.target());
+        compare(&routed, server.address(), &ENDINGS).await;
+    }
 }

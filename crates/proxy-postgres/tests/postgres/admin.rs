@@ -307,7 +307,7 @@ async fn reload_clears_the_login_cache() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn reload_changes_limits_with_clients_connected() {
-    let pair = pair();
+    let old = Server::new("old");
     let text = Mutex::new(Err("line 3 makes no sense".to_owned()));
     let source = Arc::new(Source { text, routed: OnceLock::new() });
     let pool = |size| PoolSettings { size, ..PoolSettings::default() };
@@ -317,7 +317,7 @@ async fn reload_changes_limits_with_clients_connected() {
         reload: Some(source.clone()),
         ..ProxySettings::default()
     };
-    let table = table(1, Some(pair.old.target()));
+    let table = table(1, Some(old.target()));
     let routed = Arc::new(Routed::start_in(settings, Mode::ReadWrite, table));
     assert!(source.routed.set(Arc::downgrade(&routed)).is_ok());
     let reads = |size, also: &str| {

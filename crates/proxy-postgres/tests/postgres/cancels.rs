@@ -95,31 +95,6 @@ async fn cancelled_statement_is_acknowledged_once_replicated() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn cancelled_statement_is_not_acknowledged_if_primary_is_lost() {
-    for (extended, warned) in [(false, true), (true, true), (true, false)] {
-        let cluster = synchronous(false).await;
-        let stopped = stop_receiver(&cluster).await;
-        let insert = cancelled(&cluster, extended, warned).await;
-        cluster.primary.signal("-QUIT");
-        drop(stopped);
-        let admin = cluster.promote().await;
-        let alone = "alter system set synchronous_standby_names = ''";
-        admin.batch_execute(alone).await.unwrap();
-        admin.batch_execute("select pg_reload_conf()").await.unwrap();
-        // `moves_to` would wait for a session to be cut, and none is left.
-        cluster.routed.change(|table| {
-            table.generation = table.generation.next();
-            table.cut_below = table.generation;
-            table.primary = Some(cluster.standby.target());
-        });
-        let (client, done) = insert.await.unwrap();
-        let unknown = SqlState::TRANSACTION_RESOLUTION_UNKNOWN;
-        assert_eq!(done.unwrap_err().code(), Some(&unknown), "extended: {extended}");
-        assert_eq!(server_of(&client).await, "second");
-    }
-}
-
 /// The router sends the commit itself, so it knows when to block cancel requests.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn resolve_autocommit_blocks_cancel_during_standby_wait() {
@@ -149,8 +124,8 @@ async fn resolve_autocommit_blocks_cancel_during_standby_wait() {
 /// The cancel request must not hit the internal query that follows the statement.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn late_cancel_request_has_no_effect() {
-    let pair = pair();
-    let routed = Routed::proxy(table(1, Some(pair.old.target())));
+    let old = Server::new("old");
+    let routed = Routed::proxy(table(1, Some(old.target())));
     let (client, _connection) = connect(&routed.plain()).await.unwrap();
     let cancel = client.cancel_token();
     for turn in 0..20_u64 {
@@ -206,4 +181,33 @@ async fn session_with_unreadable_state_continues_but_is_not_migrated() {
     let error = ended.unwrap().unwrap_err();
     assert_eq!(error.code(), Some(&SqlState::ADMIN_SHUTDOWN));
     assert!(error.as_db_error().unwrap().detail().unwrap().contains("could not be read"));
+}
+
+mod full {
+    use super::*;
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn cancelled_statement_is_not_acknowledged_if_primary_is_lost() {
+        for (extended, warned) in [(false, true), (true, true), (true, false)] {
+            let cluster = synchronous(false).await;
+            let stopped = stop_receiver(&cluster).await;
+            let insert = cancelled(&cluster, extended, warned).await;
+            cluster.primary.signal("-QUIT");
+            drop(stopped);
+            let admin = cluster.promote().await;
+            let alone = "alter system set synchronous_standby_names = ''";
+            admin.batch_execute(alone).await.unwrap();
+            admin.batch_execute("select pg_reload_conf()").await.unwrap();
+            // `moves_to` would wait for a session to be cut, and none is left.
+            cluster.routed.change(|table| {
+                table.generation = table.generation.next();
+                table.cut_below = table.generation;
+                table.primary = Some(cluster.standby.target());
+            });
+            let (client, done) = insert.await.unwrap();
+            let unknown = SqlState::TRANSACTION_RESOLUTION_UNKNOWN;
+            assert_eq!(done.unwrap_err().code(), Some(&unknown), "extended: {extended}");
+            assert_eq!(server_of(&client).await, "second");
+        }
+    }
 }

@@ -1,8 +1,8 @@
 //! TLS between clients and the proxy, and between the proxy and servers.
 
 use crate::common::{
-    PATIENCE, PostgresRouter, Routed, connect, dsn, moves_to, pair, program, psql, server_of,
-    startup, stderr, stdout, table,
+    PATIENCE, PostgresRouter, Routed, Server, connect, dsn, moves_to, pair, program, psql,
+    server_of, startup, stderr, stdout, table,
     tls::{NAME, as_client, offered, trusting},
 };
 use sempre_proxy_postgres::{ALPN, ProxySettings};
@@ -69,10 +69,10 @@ async fn client_tls_mode_applies_up_to_the_server() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn server_tls_passes_through() {
-    let pair = pair();
+    let old = Server::new("old");
     for client_tls in [None, Some(offered().0)] {
         let settings = ProxySettings { client_tls, ..ProxySettings::default() };
-        let mut table = table(1, Some(pair.old.target()));
+        let mut table = table(1, Some(old.target()));
         table.limits.database_tls = true;
         let routed = Routed::start_in(settings, Mode::ReadWrite, table);
         for (sslmode, ssl) in [("require", "t"), ("prefer", "t"), ("disable", "f")] {
@@ -83,11 +83,11 @@ async fn server_tls_passes_through() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn direct_tls_requires_alpn() {
-    let pair = pair();
+    let old = Server::new("old");
     let (offered, certificate) = offered();
     let client_tls = ClientTls { always: true, required: true, ..offered };
     let settings = ProxySettings { client_tls: Some(client_tls), ..ProxySettings::default() };
-    let mut table = table(1, Some(pair.old.target()));
+    let mut table = table(1, Some(old.target()));
     table.limits.client_tls = false;
     let routed = Routed::start_in(settings, Mode::ReadWrite, table);
     let mut startup = Vec::new();
@@ -126,13 +126,13 @@ async fn direct_tls_requires_alpn() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn garbage_in_place_of_a_handshake_ends_that_connection_only() {
-    let pair = pair();
+    let old = Server::new("old");
     let settings = ProxySettings {
         client_tls: Some(offered().0),
         server_tls: as_client(),
         ..ProxySettings::default()
     };
-    let table = table(1, Some(pair.old.target()));
+    let table = table(1, Some(old.target()));
     let routed = Routed::start_in(settings, Mode::ReadWrite, table);
     let (other, _connection) = connect(&routed.plain()).await.unwrap();
     let mut asks = Vec::new();

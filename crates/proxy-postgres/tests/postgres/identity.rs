@@ -250,11 +250,6 @@ async fn proxied_responses_match_the_server() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn encrypted_responses_match_the_server() {
-    compare_all(pooled(PoolMode::Session), true, 4_000_001, &[]).await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn pooled_responses_match_the_server() {
     let kept = [21_000_278, 22_000_282];
     compare_all(pooled(PoolMode::Transaction), false, 1_000_001, &kept).await;
@@ -272,16 +267,25 @@ async fn responses_with_resolve_autocommit_match_the_server() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn responses_without_resolve_autocommit_match_the_server() {
-    let settings = ProxySettings { resolve_autocommit: false, ..pooled(PoolMode::Transaction) };
-    compare_all(settings, false, 7_000_001, &[21_000_278, 22_000_282]).await;
-}
+mod full {
+    use super::*;
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn responses_with_prepare_threshold_match_the_server() {
-    for (mode, from) in [(PoolMode::Session, 5_000_001), (PoolMode::Transaction, 6_000_001)] {
-        let settings = ProxySettings { prepare_threshold: 1, ..pooled(mode) };
-        compare_all(settings, false, from, &[6_000_106]).await;
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn encrypted_responses_match_the_server() {
+        compare_all(pooled(PoolMode::Session), true, 4_000_001, &[]).await;
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn responses_without_resolve_autocommit_match_the_server() {
+        let settings = ProxySettings { resolve_autocommit: false, ..pooled(PoolMode::Transaction) };
+        compare_all(settings, false, 7_000_001, &[21_000_278, 22_000_282]).await;
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn responses_with_prepare_threshold_match_the_server() {
+        for (mode, from) in [(PoolMode::Session, 5_000_001), (PoolMode::Transaction, 6_000_001)] {
+            let settings = ProxySettings { prepare_threshold: 1, ..pooled(mode) };
+            compare_all(settings, false, from, &[6_000_106]).await;
+        }
     }
 }

@@ -229,11 +229,10 @@ async fn play(server: &Server, seed: u64) -> bool {
     survives
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_migrated_session_has_the_same_state_or_ends_and_names_what_was_lost() {
+async fn play_all(seeds: &str) {
     let server = tokio::task::spawn_blocking(|| Server::new("differential")).await.unwrap();
     direct(&server).await.batch_execute(OBJECTS).await.unwrap();
-    let seeds = std::env::var("SEMPRE_SEEDS").unwrap_or("0..100".into());
+    let seeds = std::env::var("SEMPRE_SEEDS").unwrap_or(seeds.into());
     let (from, to) = seeds.split_once("..").expect("SEMPRE_SEEDS is FROM..TO");
     let mut outcomes = [0, 0];
     for seed in from.parse().unwrap()..to.parse::<u64>().unwrap() {
@@ -241,7 +240,12 @@ async fn a_migrated_session_has_the_same_state_or_ends_and_names_what_was_lost()
     }
     let [ended, survived] = outcomes;
     eprintln!("{survived} sessions survived, {ended} ended");
-    assert!(ended + survived < 100 || (ended > 0 && survived > ended), "both outcomes are tested");
+    assert!(ended + survived < 30 || (ended > 0 && survived > ended), "both outcomes are tested");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_migrated_session_has_the_same_state_or_ends_and_names_what_was_lost() {
+    play_all("0..30").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -273,13 +277,22 @@ async fn a_lost_sequence_value_ends_the_session_that_asks_for_it() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn state_queries_need_no_sequential_scan() {
     use sempre_wire::pg::state::{ROUTINES_QUERY, STATE_QUERY};
-    let pair = pair();
-    let client = direct(&pair.old).await;
+    let old = Server::new("old");
+    let client = direct(&old).await;
     client.batch_execute("set enable_seqscan = off").await.unwrap();
     for query in [STATE_QUERY, ROUTINES_QUERY] {
         let explain = format!("explain {}", String::from_utf8_lossy(query).replace("$1", "'{}'"));
         let rows = client.query(&explain, &[]).await.unwrap();
         let plan = rows.iter().map(|row| row.get(0)).collect::<Vec<String>>().join("\n");
         assert!(plan.contains("Index Scan") && !plan.contains("Seq Scan"), "{plan}");
+    }
+}
+
+mod full {
+    use super::*;
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn migrated_sessions_of_a_hundred_seeds_keep_their_state_or_end() {
+        play_all("0..100").await;
     }
 }

@@ -10,8 +10,8 @@ use tokio::{
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn garbage_gets_an_error_and_does_no_harm() {
-    let pair = pair();
-    let routed = Routed::start(Mode::ReadWrite, table(1, Some(pair.old.target())));
+    let old = Server::new("old");
+    let routed = Routed::start(Mode::ReadWrite, table(1, Some(old.target())));
     for (garbage, answer) in [
         (&b"GET / HTTP/1.1\r\n\r\n"[..], "invalid length of startup packet"),
         (b"\0\0\0\0\0\0\0\0", "invalid length of startup packet"),
@@ -47,8 +47,8 @@ async fn garbage_gets_an_error_and_does_no_harm() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn half_closed_client_gets_its_response() {
-    let pair = pair();
-    let routed = Routed::start(Mode::ReadWrite, table(1, Some(pair.old.target())));
+    let old = Server::new("old");
+    let routed = Routed::start(Mode::ReadWrite, table(1, Some(old.target())));
     let mut client = TcpStream::connect(routed.address).await.unwrap();
     client.write_all(&startup()).await.unwrap();
     client.write_all(&query("select pg_sleep(0.1), 'the ' || 'answer'")).await.unwrap();
@@ -60,8 +60,8 @@ async fn half_closed_client_gets_its_response() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn bulk_data_arrives_whole_and_a_client_that_does_not_read_stops_the_server() {
-    let pair = pair();
-    let routed = Routed::start(Mode::ReadWrite, table(1, Some(pair.old.target())));
+    let old = Server::new("old");
+    let routed = Routed::start(Mode::ReadWrite, table(1, Some(old.target())));
     // 100 MB twice: one client reads everything, and the other stops reading.
     let rows = "select repeat('x', 100000) from generate_series(1, 1000)";
     let sql = format!("select sum(length(repeat)) from ({rows}) as t");

@@ -66,9 +66,9 @@ async fn primary_loss_during_copy_out_is_reported_between_rows() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn disconnect_during_request_leaves_no_backend() {
-    let pair = pair();
-    let routed = Routed::proxy(table(1, Some(pair.old.target())));
-    let made = direct(&pair.old).await;
+    let old = Server::new("old");
+    let routed = Routed::proxy(table(1, Some(old.target())));
+    let made = direct(&old).await;
     made.batch_execute("create table if not exists left_by (a text)").await.unwrap();
     let mut copy = query("copy left_by from stdin");
     write::copy_data(&mut copy, b"a line\n");
@@ -100,9 +100,9 @@ async fn disconnect_during_request_leaves_no_backend() {
 /// portal crashes PostgreSQL, and ends all sessions.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn portal_of_failed_query_cannot_crash_the_server() {
-    let pair = pair();
-    let routed = Routed::proxy(table(1, Some(pair.old.target())));
-    let bystander = direct(&pair.old).await;
+    let old = Server::new("old");
+    let routed = Routed::proxy(table(1, Some(old.target())));
+    let bystander = direct(&old).await;
     let mut execute = Vec::new();
     write::execute(&mut execute, b"", 0);
     write::sync(&mut execute);
@@ -143,8 +143,8 @@ async fn portal_of_failed_query_cannot_crash_the_server() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn floods_and_broken_lengths_do_no_harm() {
-    let pair = pair();
-    let routed = Routed::proxy(table(1, Some(pair.old.target())));
+    let old = Server::new("old");
+    let routed = Routed::proxy(table(1, Some(old.target())));
     // Invalid lengths: the maximum of the field, above the server's limit, and below the size of
     // the field.
     for wrong in [b"Q\x7f\xff\xff\xff", b"d\xff\xff\xff\xff", b"P\0\0\0\0", b"E\0\x01\0\0"] {

@@ -8,12 +8,12 @@ use tokio_postgres::error::SqlState;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_client_is_held_until_there_is_a_primary() {
-    let pair = pair();
+    let old = Server::new("old");
     let routed = Routed::start(Mode::ReadWrite, table(1, None));
     let dsn = routed.plain();
     let client = tokio::spawn(async move { psql(&dsn, "show cluster_name").await });
     until("held", || routed.stats().held == 1).await;
-    routed.change(|table| table.primary = Some(pair.old.target()));
+    routed.change(|table| table.primary = Some(old.target()));
     assert_eq!(stdout(&client.await.unwrap()), "old");
     until("gone", || routed.stats().open == 0).await;
     let stats = routed.stats();
@@ -23,8 +23,8 @@ async fn a_client_is_held_until_there_is_a_primary() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn unverified_primary_gets_no_clients() {
-    let pair = pair();
-    let routed = Routed::start(Mode::ReadWrite, table(1, Some(pair.old.target())));
+    let old = Server::new("old");
+    let routed = Routed::start(Mode::ReadWrite, table(1, Some(old.target())));
     routed.verifier.0.store(false, SeqCst);
     let dsn = routed.plain();
     let client = tokio::spawn(async move { psql(&dsn, "show cluster_name").await });
@@ -83,11 +83,11 @@ async fn failover_ends_sessions_but_missing_updates_do_not() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn psql_shows_termination_reason() {
-    let pair = pair();
-    let routed = Routed::start(Mode::ReadWrite, table(1, Some(pair.old.target())));
+    let old = Server::new("old");
+    let routed = Routed::start(Mode::ReadWrite, table(1, Some(old.target())));
     let dsn = routed.plain();
     let client = tokio::spawn(async move { psql(&dsn, "select pg_sleep(601)").await });
-    until_running(&pair.old, "select pg_sleep(601)").await;
+    until_running(&old, "select pg_sleep(601)").await;
     routed.change(|table| table.primary_stopped = true);
     let said = stderr(&client.await.unwrap());
     assert!(said.contains("FATAL:  terminating connection because the primary stopped"), "{said}");
@@ -123,8 +123,8 @@ async fn hold_limits_produce_clear_errors() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn tls_is_offered_only_if_the_table_enables_it() {
-    let pair = pair();
-    let mut table = table(1, Some(pair.old.target()));
+    let old = Server::new("old");
+    let mut table = table(1, Some(old.target()));
     table.limits.client_tls = false;
     let routed = Routed::start(Mode::ReadWrite, table);
     let sql = "select ssl from pg_stat_ssl where pid = pg_backend_pid()";
@@ -137,8 +137,8 @@ async fn tls_is_offered_only_if_the_table_enables_it() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn tls_passes_through() {
-    let pair = pair();
-    let routed = Routed::start(Mode::ReadWrite, table(1, Some(pair.old.target())));
+    let old = Server::new("old");
+    let routed = Routed::start(Mode::ReadWrite, table(1, Some(old.target())));
     let sql = "select ssl from pg_stat_ssl where pid = pg_backend_pid()";
     for (sslmode, ssl) in [("require", "t"), ("prefer", "t"), ("disable", "f")] {
         assert_eq!(stdout(&psql(&dsn(routed.address, sslmode), sql).await), ssl, "{sslmode}");
@@ -146,7 +146,7 @@ async fn tls_passes_through() {
     // When the session is cut, nothing is injected into the encrypted stream.
     let dsn = dsn(routed.address, "require");
     let client = tokio::spawn(async move { psql(&dsn, "select pg_sleep(602)").await });
-    until_running(&pair.old, "select pg_sleep(602)").await;
+    until_running(&old, "select pg_sleep(602)").await;
     routed.change(|table| *table = crate::common::table(2, None));
     let said = stderr(&client.await.unwrap());
     assert!(!said.contains("FATAL") && !said.contains("invalid"), "{said}");
@@ -244,8 +244,8 @@ async fn a_server_that_crashes_is_reported_and_waited_for() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn router_shutdown_sends_fatal_error() {
-    let pair = pair();
-    let routed = Routed::start(Mode::ReadWrite, table(1, Some(pair.old.target())));
+    let old = Server::new("old");
+    let routed = Routed::start(Mode::ReadWrite, table(1, Some(old.target())));
     let (client, connection) = connect(&routed.plain()).await.unwrap();
     assert_eq!(server_of(&client).await, "old");
     routed.router.shutdown().await;

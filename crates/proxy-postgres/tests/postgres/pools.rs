@@ -207,9 +207,9 @@ async fn lifetime_idle_timeout_and_reset_follow_settings() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn default_gives_each_client_its_own_backend_and_process_id() {
-    let pair = pair();
-    let routed = Routed::proxy(table(1, Some(pair.old.target())));
-    let admin = direct(&pair.old).await;
+    let old = Server::new("old");
+    let routed = Routed::proxy(table(1, Some(old.target())));
+    let admin = direct(&old).await;
     for _ in 0..3 {
         let mut client = tokio::net::TcpStream::connect(routed.address).await.unwrap();
         tokio::io::AsyncWriteExt::write_all(&mut client, &startup()).await.unwrap();

@@ -111,13 +111,13 @@ async fn compare(client: &mut Raw, straight: &mut Raw, when: &str) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn responses_match_the_server_after_concurrent_ddl() {
-    let pair = pair();
-    let admin = direct(&pair.old).await;
+    let old = Server::new("old");
+    let admin = direct(&old).await;
     for mode in [PoolMode::Session, PoolMode::Transaction] {
         let make = "drop table if exists shape; create table shape (a int)";
         admin.batch_execute(make).await.unwrap();
-        let routed = routed(mode, 1, &pair.old);
-        let mut straight = Raw::to(([127, 0, 0, 1], pair.old.port).into()).await;
+        let routed = routed(mode, 1, &old);
+        let mut straight = Raw::to(([127, 0, 0, 1], old.port).into()).await;
         let mut client = Raw::begin(&routed).await;
         for change in [
             "select 1",
@@ -142,11 +142,11 @@ async fn responses_match_the_server_after_concurrent_ddl() {
 /// The session treats each attachment as a new connection.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn failed_reprepare_does_not_end_the_session() {
-    let pair = pair();
-    let admin = direct(&pair.old).await;
+    let old = Server::new("old");
+    let admin = direct(&old).await;
     for threshold in [0, 1] {
         admin.batch_execute("create table soon_gone (a int)").await.unwrap();
-        let routed = routed(PoolMode::Transaction, threshold, &pair.old);
+        let routed = routed(PoolMode::Transaction, threshold, &old);
         let mut client = Raw::begin(&routed).await;
         let mut prepare = parse("select a, $1::text from soon_gone");
         write::sync(&mut prepare);
@@ -160,11 +160,11 @@ async fn failed_reprepare_does_not_end_the_session() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn in_a_block_an_outdated_statement_fails_once() {
-    let pair = pair();
-    let admin = direct(&pair.old).await;
+    let old = Server::new("old");
+    let admin = direct(&old).await;
     let make = "drop table if exists widened; create table widened (a int)";
     admin.batch_execute(make).await.unwrap();
-    let routed = routed(PoolMode::Session, 1, &pair.old);
+    let routed = routed(PoolMode::Session, 1, &old);
     let mut client = Raw::begin(&routed).await;
     let all = [parse("select *, $1::text from widened"), run(b"x")].concat();
     text(&mut client, &all).await;
@@ -181,11 +181,11 @@ async fn in_a_block_an_outdated_statement_fails_once() {
 /// The client may rely on the columns that were described earlier, so they must not change.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn statement_of_earlier_request_is_not_silently_reprepared() {
-    let pair = pair();
-    let admin = direct(&pair.old).await;
+    let old = Server::new("old");
+    let admin = direct(&old).await;
     let make = "drop table if exists described; create table described (a int)";
     admin.batch_execute(make).await.unwrap();
-    let routed = routed(PoolMode::Session, 1, &pair.old);
+    let routed = routed(PoolMode::Session, 1, &old);
     let mut client = Raw::begin(&routed).await;
     let mut prepare = parse("select *, $1::text from described");
     write::sync(&mut prepare);

@@ -14,8 +14,8 @@ async fn run(client: &Client, sql: &str) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn clients_work_as_on_direct_connection() {
-    let pair = pair();
-    let routed = Routed::proxy(table(1, Some(pair.old.target())));
+    let old = Server::new("old");
+    let routed = Routed::proxy(table(1, Some(old.target())));
     for sslmode in ["disable", "prefer"] {
         let out = psql(&dsn(routed.address, sslmode), "select 1; select 'two'").await;
         assert_eq!(stdout(&out), "1\ntwo");
@@ -257,8 +257,8 @@ async fn read_only_sessions_move_to_another_standby() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn garbage_and_router_shutdown_produce_errors() {
     use tokio::io::AsyncWriteExt;
-    let pair = pair();
-    let routed = Routed::proxy(table(1, Some(pair.old.target())));
+    let old = Server::new("old");
+    let routed = Routed::proxy(table(1, Some(old.target())));
     for (garbage, answer) in [
         (&b"GET / HTTP/1.1\r\n\r\n"[..], "invalid length of startup packet"),
         (b"\0\0\0\x09\0\x02\0\0x", "unsupported frontend protocol 2.0"),
@@ -300,9 +300,9 @@ async fn garbage_and_router_shutdown_produce_errors() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn states_of_idle_sessions_are_read_a_few_at_a_time() {
     const SESSIONS: usize = 20;
-    let pair = pair();
-    let routed = Routed::proxy(table(1, Some(pair.old.target())));
-    let direct = dsn(([127, 0, 0, 1], pair.old.port).into(), "disable");
+    let old = Server::new("old");
+    let routed = Routed::proxy(table(1, Some(old.target())));
+    let direct = dsn(([127, 0, 0, 1], old.port).into(), "disable");
     let (watcher, _connection) = connect(&direct).await.unwrap();
     run(&watcher, "create database checked").await;
     // Each state query waits for this lock.

@@ -33,8 +33,8 @@ async fn client(routed: &Routed, start: &str) -> Client {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn update_of_pg_settings_returns_its_row_and_changes_only_its_session() {
-    let pair = pair();
-    let routed = pooled(pair.old.target());
+    let old = Server::new("old");
+    let routed = pooled(old.target());
     let (changes, other) = (client(&routed, "select 1").await, client(&routed, "select 1").await);
     let update = "update pg_settings set setting = '5000' where name = 'work_mem'";
     assert_eq!(simple(&changes, update).await, "5000kB");
@@ -80,8 +80,8 @@ async fn clients_that_begin_with_set_share_a_connection_and_keep_their_settings(
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn prepared_statement_has_the_time_zone_of_its_own_client() {
-    let pair = pair();
-    let routed = pooled(pair.old.target());
+    let old = Server::new("old");
+    let routed = pooled(old.target());
     let sql = "select extract(epoch from '1970-01-01 09:00'::timestamptz)::int";
     let mut clients = Vec::new();
     for (zone, seconds) in [("UTC", 9 * 3600), ("Asia/Tokyo", 0)] {
@@ -115,12 +115,11 @@ async fn count_requests(listener: TcpListener, port: u16, count: Arc<AtomicUsize
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn settings_cost_no_round_trip() {
-    let pair = pair();
+    let old = Server::new("old");
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let routed =
-        pooled(Target { port: listener.local_addr().unwrap().port(), ..pair.old.target() });
+    let routed = pooled(Target { port: listener.local_addr().unwrap().port(), ..old.target() });
     let requests = Arc::new(AtomicUsize::new(0));
-    tokio::spawn(count_requests(listener, pair.old.port, requests.clone()));
+    tokio::spawn(count_requests(listener, old.port, requests.clone()));
     let start = "set work_mem = '7MB'; set intervalstyle = iso_8601";
     let (one, two) = (client(&routed, start).await, client(&routed, start).await);
     // Each change of client needs the reset, with or without settings.

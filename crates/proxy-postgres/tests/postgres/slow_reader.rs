@@ -25,20 +25,6 @@ fn proxy(pair: &Pair, encrypted: bool) -> (Routed, Option<TlsConnector>) {
     (Routed::start_in(settings, Mode::ReadWrite, table), tls)
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn memory_stays_flat_and_nothing_is_put_into_a_row() {
-    let pair = pair();
-    for encrypted in [false, true] {
-        for sql in [
-            "select repeat('x', 100000) from generate_series(1, 1000)",
-            "copy (select repeat('x', 100000) from generate_series(1, 1000)) to stdout",
-            "select repeat('x', 100000000)",
-        ] {
-            never_reads(&pair, encrypted, sql).await;
-        }
-    }
-}
-
 async fn never_reads(pair: &Pair, encrypted: bool, sql: &str) {
     let (routed, tls) = proxy(pair, encrypted);
     let mut client = dial(routed.address, tls.as_ref()).await;
@@ -112,4 +98,22 @@ async fn never_listens(pair: &Pair, routed: &Routed, mut client: Box<dyn Wire>, 
     }
     let growth = resident_bytes().saturating_sub(before);
     assert!(growth < GROWTH_MAX, "lost: {lost}: {growth} bytes after {said}");
+}
+
+mod full {
+    use super::*;
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn memory_stays_flat_and_nothing_is_put_into_a_row() {
+        let pair = pair();
+        for encrypted in [false, true] {
+            for sql in [
+                "select repeat('x', 100000) from generate_series(1, 1000)",
+                "copy (select repeat('x', 100000) from generate_series(1, 1000)) to stdout",
+                "select repeat('x', 100000000)",
+            ] {
+                never_reads(&pair, encrypted, sql).await;
+            }
+        }
+    }
 }

@@ -32,25 +32,6 @@ fn proxy(pool: PoolMode, mode: Mode, servers: &Table) -> Routed {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn parallel_dump_works_on_each_port_and_in_each_pool_mode() {
-    let (_servers, servers) = cluster().await;
-    let mut routers = vec![Routed::start(Mode::ReadOnly, servers.clone())];
-    for pool in MODES {
-        routers.extend([Mode::ReadOnly, Mode::ReadWrite].map(|mode| proxy(pool, mode, &servers)));
-    }
-    for (number, routed) in routers.iter().enumerate() {
-        let directory = tempfile::tempdir().unwrap();
-        // With this default, the split would send the dump's plain BEGIN to the standbys.
-        let dsn = format!("{} options='-c default_transaction_read_only=on'", routed.plain());
-        let mut dump = Command::new(program("pg_dump"));
-        dump.args(["-Fd", "--jobs=3", "--no-sync", "-f"]).arg(directory.path()).arg(dsn);
-        dump.env_remove("PGAPPNAME");
-        let done = tokio::task::spawn_blocking(move || dump.output().unwrap()).await.unwrap();
-        assert!(done.status.success(), "{number}: {}", String::from_utf8_lossy(&done.stderr));
-    }
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn clients_follow_an_exported_snapshot_until_its_transaction_ends() {
     let (_servers, servers) = cluster().await;
     for pool in MODES {
@@ -76,6 +57,30 @@ async fn clients_follow_an_exported_snapshot_until_its_transaction_ends() {
             exporter.batch_execute("commit").await.unwrap();
             exporter.batch_execute("").await.unwrap();
             assert_ne!(server_of(&begin("copy").await).await, busy, "{pool:?} {mode:?}");
+        }
+    }
+}
+
+mod full {
+    use super::*;
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn parallel_dump_works_on_each_port_and_in_each_pool_mode() {
+        let (_servers, servers) = cluster().await;
+        let mut routers = vec![Routed::start(Mode::ReadOnly, servers.clone())];
+        for pool in MODES {
+            routers
+                .extend([Mode::ReadOnly, Mode::ReadWrite].map(|mode| proxy(pool, mode, &servers)));
+        }
+        for (number, routed) in routers.iter().enumerate() {
+            let directory = tempfile::tempdir().unwrap();
+            // With this default, the split would send the dump's plain BEGIN to the standbys.
+            let dsn = format!("{} options='-c default_transaction_read_only=on'", routed.plain());
+            let mut dump = Command::new(program("pg_dump"));
+            dump.args(["-Fd", "--jobs=3", "--no-sync", "-f"]).arg(directory.path()).arg(dsn);
+            dump.env_remove("PGAPPNAME");
+            let done = tokio::task::spawn_blocking(move || dump.output().unwrap()).await.unwrap();
+            assert!(done.status.success(), "{number}: {}", String::from_utf8_lossy(&done.stderr));
         }
     }
 }

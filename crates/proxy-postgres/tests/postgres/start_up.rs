@@ -96,16 +96,16 @@ async fn startup_parameters_apply_on_the_next_primary() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn rejected_client_gets_the_servers_error() {
-    let pair = pair();
-    let server = SocketAddr::from(([127, 0, 0, 1], pair.old.port));
+    let old = Server::new("old");
+    let server = SocketAddr::from(([127, 0, 0, 1], old.port));
     for sql in [
         "create role may_not nologin",
         "create role none_of_it login connection limit 0",
         "create database closed allow_connections false",
     ] {
-        direct(&pair.old).await.batch_execute(sql).await.unwrap();
+        direct(&old).await.batch_execute(sql).await.unwrap();
     }
-    let routed = Routed::proxy(table(1, Some(pair.old.target())));
+    let routed = Routed::proxy(table(1, Some(old.target())));
     // The source location of the error may be omitted.
     let words = |heard: Vec<String>| -> Vec<String> {
         let last = heard.last().cloned().unwrap_or_default();
@@ -139,8 +139,8 @@ async fn rejected_client_gets_the_servers_error() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn newer_protocol_is_negotiated_down() {
-    let pair = pair();
-    let routed = Routed::proxy(table(1, Some(pair.old.target())));
+    let old = Server::new("old");
+    let routed = Routed::proxy(table(1, Some(old.target())));
     let (user, option) = (("user", "postgres"), ("_pq_.news", "1"));
     // The response has the version, and the number and names of the unknown options.
     for (minor, asks, told) in [
@@ -177,9 +177,9 @@ async fn cancel_key(client: &mut TcpStream, minor: u16) -> (u32, Vec<u8>) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn protocol_3_2_is_accepted_and_only_its_whole_key_cancels() {
-    let pair = pair();
-    let routed = Routed::proxy(table(1, Some(pair.old.target())));
-    let admin = direct(&pair.old).await;
+    let old = Server::new("old");
+    let routed = Routed::proxy(table(1, Some(old.target())));
+    let admin = direct(&old).await;
     let sleeping = "select count(*)::text from pg_stat_activity \
                     where wait_event = 'PgSleep' and query = 'select pg_sleep(632)'";
     for (minor, length) in [(0, 4), (2, 32)] {
@@ -207,8 +207,8 @@ async fn protocol_3_2_is_accepted_and_only_its_whole_key_cancels() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn gssapi_encryption_is_declined() {
-    let pair = pair();
-    let routed = Routed::proxy(table(1, Some(pair.old.target())));
+    let old = Server::new("old");
+    let routed = Routed::proxy(table(1, Some(old.target())));
     let mut client = TcpStream::connect(routed.address).await.unwrap();
     // GSSENCRequest.
     client.write_all(&[0, 0, 0, 8, 0x04, 0xd2, 0x16, 0x30]).await.unwrap();

@@ -76,19 +76,19 @@ async fn function_state_is_read_when_client_is_idle() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn pings_cause_no_state_query() {
-    let pair = pair();
-    let routed = Routed::proxy(table(1, Some(pair.old.target())));
+    let old = Server::new("old");
+    let routed = Routed::proxy(table(1, Some(old.target())));
     let (pings, _connection) = connect(&routed.plain()).await.unwrap();
     let (works, _connection) = connect(&routed.plain()).await.unwrap();
     let pid = simple(&pings, PID).await;
     let asked = format!("select count(*) from pg_stat_activity where pid = {pid} and query like");
-    let admin = direct(&pair.old).await;
+    let admin = direct(&old).await;
     until_answers(&admin, &format!("{asked} 'with listed%' and state = 'idle'"), "1").await;
     run(&pings, "-- ping").await;
     pings.query("SELECT 1", &[]).await.unwrap();
     run(&pings, "select 1").await;
     // The sessions that have been idle longest are asked first.
-    until_asked(&pair.old, &works, &simple(&works, PID).await).await;
+    until_asked(&old, &works, &simple(&works, PID).await).await;
     assert_eq!(simple(&admin, &format!("{asked} 'select 1'")).await, "1");
 }
 
@@ -118,10 +118,10 @@ async fn session_reads_state_before_leaving_draining_primary() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn hidden_state_is_read_before_switchover() {
-    let pair = pair();
+    let old = Server::new("old");
     let view = "create view locking as select pg_try_advisory_lock(73)";
-    run(&direct(&pair.old).await, view).await;
-    let routed = Routed::proxy(table(1, Some(pair.old.target())));
+    run(&direct(&old).await, view).await;
+    let routed = Routed::proxy(table(1, Some(old.target())));
     let (client, connection) = connect(&routed.plain()).await.unwrap();
     run(&client, "select * from locking").await;
     routed.change(|table| table.draining = true);

@@ -32,11 +32,11 @@ async fn terminate(server: &Server, name: &str) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_terminated_session_ends_whatever_it_was_doing() {
-    let pair = pair();
+    let old = Server::new("old");
     for mode in [PoolMode::Off, PoolMode::Session, PoolMode::Transaction] {
         let pool = PoolSettings { mode: Some(mode), ..PoolSettings::default() };
         let style = ProxySettings { pool, ..ProxySettings::default() };
-        let routed = Routed::start_in(style, Mode::ReadWrite, table(1, Some(pair.old.target())));
+        let routed = Routed::start_in(style, Mode::ReadWrite, table(1, Some(old.target())));
         for (number, (before, runs)) in
             [("", false), ("", true), ("begin", false), ("begin", true)].into_iter().enumerate()
         {
@@ -45,9 +45,9 @@ async fn a_terminated_session_ends_whatever_it_was_doing() {
             if runs {
                 let sql = format!("{SLEEP} -- {name}");
                 client.say(&query(&sql)).await;
-                until_running(&pair.old, &sql).await;
+                until_running(&old, &sql).await;
             }
-            terminate(&pair.old, &name).await;
+            terminate(&old, &name).await;
             let said = all(&mut client.0).await;
             assert!(said.contains(TERMINATED) && !said.contains("40001"), "{name}: {said:?}");
         }
@@ -58,16 +58,16 @@ async fn a_terminated_session_ends_whatever_it_was_doing() {
 /// The server accepts connections throughout, as it does again soon after a restart.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn session_that_is_terminated_while_no_primary_serves_continues() {
-    let pair = pair();
-    let routed = Routed::proxy(table(1, Some(pair.old.target())));
+    let old = Server::new("old");
+    let routed = Routed::proxy(table(1, Some(old.target())));
     let (client, _connection) = connect(&routed.plain()).await.unwrap();
     client.batch_execute("set application_name = 'restarted'").await.unwrap();
     routed.change(|table| table.primary = None);
-    terminate(&pair.old, "restarted").await;
+    terminate(&old, "restarted").await;
     let left = "select count(*) from pg_stat_activity where application_name = 'restarted'";
-    until_answers(&direct(&pair.old).await, left, "0").await;
+    until_answers(&direct(&old).await, left, "0").await;
     until("the server counts as lost", || routed.stats().server_gone == 1).await;
-    routed.change(|table| table.primary = Some(pair.old.target()));
+    routed.change(|table| table.primary = Some(old.target()));
     assert_eq!(simple(&client, "show application_name").await, "restarted");
 }
 

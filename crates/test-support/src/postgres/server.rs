@@ -1,11 +1,11 @@
 //! A PostgreSQL server that sempre does not manage.
 
-use super::{USER, command, prepare};
-use crate::{free_port, poll::until_started, run, tls, user};
+use super::{USER, command, initdb, program};
+use crate::{free_port, poll::until_started, run, template::Template, tls, user};
 use std::{
     fs::{self, File},
     os::unix::fs::PermissionsExt,
-    path::PathBuf,
+    path::{Path, PathBuf},
     process::{Child, Command},
     sync::Mutex,
 };
@@ -18,6 +18,17 @@ pub struct Server {
     parameters: &'static [&'static str],
     directory: TempDir,
     process: Mutex<Option<Child>>,
+}
+
+/// Creates a data directory that is cheap to copy. A third of the usual files are those of `template0`.
+fn initialize_small(data: &Path) {
+    initdb(data, &["--wal-segsize=1"]);
+    let script = data.with_extension("sql");
+    fs::write(&script, "alter database template0 is_template false\ndrop database template0\n")
+        .unwrap();
+    let mut single = command("postgres");
+    single.args(["--single", "-F", "--exit_on_error=on", "-D"]).arg(data).arg("postgres");
+    run(single.stdin(File::open(script).unwrap()));
 }
 
 impl Server {
@@ -36,7 +47,8 @@ impl Server {
         files: &[(&str, &str)],
     ) -> Self {
         let server = Self::empty(name, parameters);
-        prepare(&server.data(), &[]);
+        let data = server.data();
+        Template::of(&program("postgres"), &["small"]).copy_or(&data, || initialize_small(&data));
         for (file, text) in files {
             server.write(file, text);
         }
@@ -79,9 +91,11 @@ impl Server {
             .stderr(log)
             .spawn();
         *self.process.lock().unwrap() = Some(child.unwrap());
-        let mut ready = command("pg_isready");
-        ready.args(["-q", "-h", "127.0.0.1", "-p", &port]);
-        until_started(&log_file, || ready.status().unwrap().success());
+        // The postmaster writes its state in the eighth line.
+        until_started(&log_file, || {
+            let lock = fs::read_to_string(self.data().join("postmaster.pid")).unwrap_or_default();
+            lock.lines().nth(7).is_some_and(|state| state.trim() == "ready")
+        });
     }
 
     /// Replaces a file in the data directory.
