@@ -72,7 +72,7 @@ pub fn said(arguments: &[&str]) -> CommandOutput {
 /// A directory that the members' user can access. Its path is short, because it contains Unix
 /// sockets.
 pub fn folder() -> TempDir {
-    let folder = tempfile::Builder::new().prefix("sb").tempdir_in("/tmp").unwrap();
+    let folder = sempre_test_support::process::own_directory("/tmp", "sb");
     fs::set_permissions(folder.path(), fs::Permissions::from_mode(0o755)).unwrap();
     folder
 }

@@ -5,10 +5,8 @@ use super::{
     base_port, http_get_within, processes_below, psql, sempre, sempre_at, timers::patient_options,
     told, until,
 };
-use nix::{
-    sys::signal::{Signal, kill},
-    unistd::Pid,
-};
+use nix::unistd::Pid;
+use sempre_test_support::process::{self, Signal};
 use serde_json::Value;
 use std::{
     fmt::Write as _,
@@ -182,7 +180,7 @@ impl Cluster {
     pub fn configure(specs: Vec<Spec>) -> Self {
         static NEXT: AtomicU8 = AtomicU8::new(0);
         // The path must be short, because it contains Unix sockets.
-        let folder = tempfile::Builder::new().prefix("sw").tempdir_in("/tmp").unwrap();
+        let folder = process::own_directory("/tmp", "sw");
         // Under root, members run as another user, which needs access.
         fs::set_permissions(folder.path(), Permissions::from_mode(0o755)).unwrap();
         let pid = std::process::id();
@@ -425,7 +423,7 @@ impl Cluster {
 
     /// `kill -9` of the database process.
     pub fn kill_database(&self, name: &str) {
-        kill(Pid::from_raw(self.postmaster(name).unwrap()), Signal::SIGKILL).unwrap();
+        process::signal(self.postmaster(name).unwrap(), Signal::SIGKILL).unwrap();
     }
 
     /// The process id of a member's agent.
@@ -549,7 +547,7 @@ fn kill_below(dir: &Path) {
             return;
         }
         for pid in left.iter().filter_map(|line| line.split(' ').next()?.parse().ok()) {
-            let _ = kill(Pid::from_raw(pid), Signal::SIGKILL);
+            let _ = process::signal(pid, Signal::SIGKILL);
         }
         std::thread::sleep(Duration::from_millis(20));
     }
@@ -561,7 +559,7 @@ pub fn query(dsn: &str, statement: &str) -> Result<String, String> {
     if code == 0 { Ok(out.trim().to_owned()) } else { Err(err) }
 }
 
-/// Sends a signal to a process.
+/// Sends a signal to a process of this test.
 pub fn signal(pid: Pid, signal: Signal) {
-    kill(pid, signal).unwrap();
+    process::signal(pid.as_raw(), signal).unwrap();
 }

@@ -42,7 +42,7 @@ impl Demo {
     /// Like `by`, for a test of the faults that the demo suggests.
     pub fn with_default_timers(sempre: &mut Command, below: &str, arguments: &[&str]) -> Self {
         // The path must be short, because it contains Unix sockets.
-        let folder = tempfile::Builder::new().prefix("sd").tempdir_in("/tmp").unwrap();
+        let folder = sempre_test_support::process::own_directory("/tmp", "sd");
         let mut child = sempre
             .args(["demo", "--json", "--base-port", &base_port().to_string(), "--dir"])
             .arg(folder.path().join(below))

@@ -9,7 +9,7 @@ pub struct Volume(tempfile::TempDir);
 
 impl Volume {
     pub fn new(size: &str) -> Self {
-        let dir = tempfile::tempdir_in("/tmp").unwrap();
+        let dir = sempre_test_support::process::own_directory("/tmp", "sv");
         let mut mount = Command::new("mount");
         mount.args(["-t", "tmpfs", "-o", &format!("size={size}"), "tmpfs"]).arg(dir.path());
         assert!(mount.status().unwrap().success());

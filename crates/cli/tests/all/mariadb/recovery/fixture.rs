@@ -41,7 +41,7 @@ impl Setup {
 
     pub fn with(make: EngineSetup, topology: &'static str, names: &[&str]) -> Self {
         let cluster = cluster_of(&make, topology, names);
-        let outside = tempfile::Builder::new().prefix("sr").tempdir_in("/tmp").unwrap();
+        let outside = sempre_test_support::process::own_directory("/tmp", "sr");
         let (is_group, expected) = (topology == "group", Rows::new());
         let setup = Self { cluster, make, is_group, outside, expected };
         fs::create_dir(setup.repository()).unwrap();
