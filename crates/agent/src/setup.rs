@@ -21,7 +21,7 @@ use sempre_member::{
     member_dir::{read_json, write_json},
 };
 use sempre_model::{
-    Engine, NodeId, Policy, Topology,
+    Engine, FeatureLevel, NodeId, Policy, Topology,
     cluster_state::{Cluster, Secrets},
     command::Change,
 };
@@ -167,17 +167,18 @@ async fn create(
     let (name, cluster_id, engine) = (config.name.clone(), cluster.id.clone(), cluster.engine);
     let propose = |change| consensus.propose(clock::stamp(change));
     let (cluster, policy, member) = (Box::new(cluster), Box::new(policy), Box::new(member));
-    let mut record = propose(Change::Init { cluster, policy, member }).await?;
+    let record = propose(Change::Init { cluster, policy, member }).await?;
+    // The effect of `Init` cannot change, because old logs begin with it.
+    if record.feature_level < FeatureLevel::SUPPORTED {
+        let (level, expect_version) = (FeatureLevel::SUPPORTED, record.version);
+        propose(Change::RaiseFeatureLevel { level, expect_version }).await?;
+    }
     for change in changes {
-        let level = change.feature_level();
-        if level > record.feature_level {
-            propose(Change::RaiseFeatureLevel { level, expect_version: record.version }).await?;
-        }
-        record = propose(change).await?;
+        propose(change).await?;
     }
     consensus.shutdown().await;
     // The identity is written last, because it marks the member as complete.
-    let format = record.feature_level;
+    let format = FeatureLevel::SUPPORTED;
     dir.set_identity(&MemberIdentity { format, name, node: 1, cluster_id, first: true, engine })?;
     Ok(())
 }
@@ -205,13 +206,25 @@ pub async fn join(
         request,
         from_backup,
         parameters: config.parameters.clone(),
-        feature_level: sempre_model::FeatureLevel::SUPPORTED,
+        feature_level: FeatureLevel::SUPPORTED,
     })?;
     let what = format!("{} cannot join", config.name);
     let bytes = call_with_token(token, (METHOD_JOIN, body), &what, "token").await?;
     let answer: JoinAnswer = serde_json::from_slice(&bytes).context(
         "could not parse the answer to the join request; check the other member's version",
     )?;
+    if answer.feature_level < FeatureLevel::OLDEST {
+        let why = format!(
+            "the cluster has feature level {}, and this sempre needs level {}",
+            answer.feature_level,
+            FeatureLevel::OLDEST
+        );
+        let next = format!(
+            "Run `sempre remove {}` on a member. Upgrade sempre on every member, and join with a new token.",
+            config.name
+        );
+        return Err(codes::REFUSED.error(what, why).next(next).into());
+    }
     let identity = Identity::new(&key, &answer.certificate, &answer.ca_certificate)?;
     identity.save(&dir.tls())?;
     let JoinAnswer { feature_level: format, node, cluster_id, engine, .. } = answer;

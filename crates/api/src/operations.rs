@@ -99,7 +99,7 @@ fn activity(snapshot: &Snapshot, operation: &Operation) -> String {
         return "this member has no Raft quorum, so its information may be out of date".into();
     }
     let leader = snapshot.raft_leader.as_ref().and_then(|leader| snapshot.observation(leader));
-    let leader = leader.map(Observation::diagnostics).unwrap_or_default();
+    let leader = leader.map(Observation::diagnostics);
     let of_member = || member_activity(snapshot, operation.member.as_ref()?);
     let known = match operation.kind {
         Kind::Switchover | Kind::Failback | Kind::SiteSwitchover => {
@@ -111,7 +111,7 @@ fn activity(snapshot: &Snapshot, operation: &Operation) -> String {
                     Some(format!("it is scheduled for {} UTC", show_time_short(at)))
                 }
                 _ => (record.promotion_barrier().map(str::to_owned))
-                    .or_else(|| leader.switchover_waits_for.clone()),
+                    .or_else(|| leader?.switchover_waits_for.clone()),
             }
         }
         Kind::Restart | Kind::Reinit => of_member(),
@@ -119,7 +119,7 @@ fn activity(snapshot: &Snapshot, operation: &Operation) -> String {
             Some(order) if order.needs_trial && !snapshot.is_silent(&order.member) => {
                 Some(format!("{} runs a trial restore", order.member))
             }
-            _ => leader.restore_waits_for.clone().or_else(of_member),
+            _ => leader.and_then(|it| it.restore_waits_for.clone()).or_else(of_member),
         },
         Kind::Backup => backup_progress(snapshot, operation).or_else(of_member),
         Kind::Upgrade => record.upgrades.running().map(|_| "the members convert their data".into()),

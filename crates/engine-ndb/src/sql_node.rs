@@ -40,31 +40,6 @@ pub const REQUIRED: [&str; 6] = [
     "--loose-mysqlx=0",
 ];
 
-/// A script that removes the privileges of the shared accounts. It runs at each start, before NDB grants
-/// them again. NDB only adds privileges, so it would miss a REVOKE. The accounts must stay as they are,
-/// because NDB expires an empty password when it replaces an account.
-pub fn reset_privileges() -> String {
-    let shared = "IN (SELECT * FROM (SELECT DISTINCT USER, HOST FROM mysql.global_grants WHERE PRIV = 'NDB_STORED_USER') s)";
-    let of_objects = ["db", "tables_priv", "columns_priv", "procs_priv", "proxies_priv"]
-        .map(|table| format!("DELETE FROM mysql.{table} WHERE (User, Host) {shared};\n"))
-        .concat();
-    format!(
-        r#"{of_objects}DELETE FROM mysql.role_edges WHERE (TO_USER, TO_HOST) {shared};
-DELETE FROM mysql.global_grants WHERE PRIV <> 'NDB_STORED_USER' AND (USER, HOST) {shared};
-UPDATE mysql.user SET {} WHERE (User, Host) {shared};
-FLUSH PRIVILEGES;
-"#,
-        Vec::from_iter(STATIC_PRIVILEGES.split(' ').map(|name| format!("{name}_priv = 'N'")))
-            .join(", ")
-    )
-}
-
-/// The privileges that are columns of `mysql.user`. MySQL adds new ones as dynamic privileges.
-const STATIC_PRIVILEGES: &str = "Select Insert Update Delete Create Drop Reload Shutdown Process File \
-    Grant References Index Alter Show_db Super Create_tmp_table Lock_tables Execute Repl_slave \
-    Repl_client Create_view Show_view Create_routine Alter_routine Create_user Event Trigger \
-    Create_tablespace Create_role Drop_role";
-
 /// The schemas that do not belong to users, as an SQL list.
 pub const SYSTEM_SCHEMAS: &str =
     "('mysql', 'sys', 'information_schema', 'performance_schema', 'ndbinfo', 'sempre_ndb')";

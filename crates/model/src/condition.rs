@@ -9,7 +9,6 @@ mod table;
 pub use fold::{causes_of, fold};
 pub use table::Condition;
 
-use crate::MemberId;
 use serde::{Deserialize, Serialize};
 use std::fmt::{self, Display};
 use utoipa::ToSchema;

@@ -164,8 +164,7 @@ pub struct MemberStatus {
     pub busy: Option<String>,
     /// The disk problem, if there is one.
     pub disk: Option<String>,
-    /// The member's damaged pages, and the state of its scrub. It is absent for a witness, and for a
-    /// member of release 0.3.0 or earlier.
+    /// The member's damaged pages, and the state of its scrub. It is absent for a witness.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub integrity: Option<sempre_model::integrity::Integrity>,
     /// Diagnostic messages from the agent.

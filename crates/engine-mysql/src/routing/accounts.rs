@@ -8,7 +8,7 @@ use sempre_proxy_mysql::{Account, Accounts};
 use std::{sync::Arc, time::Duration};
 use tokio::{sync::Mutex, time::timeout};
 
-/// The peer call that returns the accounts of the user in its body. Release 0.2.0 does not know it.
+/// The peer call that returns the accounts of the user in its body.
 pub const ACCOUNTS: &str = "mysql/accounts";
 /// The timeout for one lookup.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);

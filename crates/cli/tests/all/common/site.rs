@@ -22,11 +22,7 @@ impl Cluster {
         standby
     }
 
-    /// A site token, as soon as the cluster's feature level allows one.
     pub fn site_token(&self) -> String {
-        self.until("the feature level is raised", |c| {
-            (c.status()?["feature_level"] != 1).then_some(())
-        });
         self.ok(&["site", "token"]).trim().to_owned()
     }
 

@@ -48,8 +48,6 @@ fn sessions_move_although_the_routing_member_has_outdated_accounts() {
 #[test]
 fn switchover_resumes_clients_and_events_and_waits_for_a_transaction_that_outlasts_its_pause() {
     let cluster = cluster(&MARIADB, &["a", "b"]);
-    let level = sempre_model::FeatureLevel::SUPPORTED.0;
-    cluster.until_status("switchovers wait", |it| it["feature_level"] == level);
     cluster.ok(&["config", "set", "drain_timeout_ms=15s", "switchover_wait_ms=60s"]);
     // The transaction of a monitor delays nothing until it writes.
     let monitor = "CREATE USER m IDENTIFIED BY 'x'; GRANT PROCESS ON *.* TO m; \

@@ -22,7 +22,7 @@ fn until_shows(cluster: &Cluster, member: &str, query: &str, expected: &str) {
     });
 }
 
-/// A cluster whose catalog has had an owner. A new one reaches the feature level soon after it forms.
+/// A cluster whose catalog has had an owner.
 fn start_with_catalog() -> Cluster {
     let cluster = rig::start();
     until_shows(&cluster, "b", "SELECT version > 0 FROM sempre_ndb.catalog_head", "1\n");

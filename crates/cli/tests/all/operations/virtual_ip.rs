@@ -54,10 +54,6 @@ impl Lab {
         for (index, host) in ["h1", "h2", "h3"].into_iter().take(members).chain([APP]).enumerate() {
             lab.ip(host, &format!("addr add fd77::{}/64 dev net-a nodad", index + 1))?;
         }
-        wait_until("the cluster has the newest feature level", DEADLINE, async || {
-            lab.status("h1")["feature_level"] == sempre_model::FeatureLevel::SUPPORTED.0
-        })
-        .await?;
         Ok(lab)
     }
 

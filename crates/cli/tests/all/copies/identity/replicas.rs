@@ -8,7 +8,7 @@ use crate::{
     },
     mariadb::rig::{MARIADB, mysql},
     scenario::database::Database,
-    upgrade::released::{CURRENT_LEVEL, wait_for_level, wait_for_sync_set},
+    upgrade::released::wait_for_sync_set,
 };
 use sempre_model::Condition;
 use std::{
@@ -19,7 +19,6 @@ use std::{
 /// The old machine has no agent, so only the primary can keep its server out.
 fn replaced_server_receives_nothing(database: &Database) {
     let mut cluster = database.cluster(&["a", "b", "c"]);
-    wait_for_level(&cluster, CURRENT_LEVEL);
     cluster.kill_agent("c");
     cluster.until_silent("c");
     cluster.until_quorum();

@@ -198,7 +198,6 @@ fn mariadb_standby_with_errant_transactions_does_not_hold_up_a_site_failover() {
 #[test]
 fn group_cannot_have_a_standby_site() {
     let group = cluster_of(&MARIADB, "group", &["a"]);
-    group.until_status("the feature level is raised", |status| status["feature_level"] != 1);
     group.refused(&["site", "token"], "one primary with standbys");
 }
 
