@@ -153,13 +153,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn join_messages_of_release_0_3_0_keep_every_field() {
+    fn join_messages_of_release_0_4_0_keep_every_field() {
         sempre_test_support::released::assert_state_file::<Vec<JoinRequest>>(
-            "ce985631",
+            "d69220ca",
             "join-requests",
         );
         sempre_test_support::released::assert_state_file::<Vec<JoinAnswer>>(
-            "ce985631",
+            "d69220ca",
             "join-answers",
         );
     }

@@ -187,7 +187,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn answers_of_release_0_3_0_keep_every_field() {
-        sempre_test_support::released::assert_state_file::<Vec<Lacks>>("ce985631", "mysql-lacks");
+    fn answers_of_release_0_4_0_keep_every_field() {
+        sempre_test_support::released::assert_state_file::<Vec<Lacks>>("d69220ca", "mysql-lacks");
     }
 }

@@ -16,11 +16,7 @@ use std::{fs, path::Path, process::Command};
 use tempfile::TempDir;
 
 /// The fixtures that the released commit of 0.4.0 wrote. Those of [`V0_4_0`] are from an earlier one.
-const V0_4_0_FINAL: Release = {
-    let mut release = V0_4_0;
-    release.commit = "d69220ca";
-    release
-};
+const V0_4_0_FINAL: Release = Release { commit: "d69220ca", ..V0_4_0 };
 
 fn json_lines(path: &Path) -> Vec<Value> {
     let text = fs::read_to_string(path).unwrap();
