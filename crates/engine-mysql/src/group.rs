@@ -10,7 +10,7 @@ pub(crate) mod lineage;
 pub(crate) mod transfer;
 
 use crate::MysqlJob;
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, ensure};
 use sempre_decide::{
     group::member::Step as GroupStep,
     member::{DataDir, Step},

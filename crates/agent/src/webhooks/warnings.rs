@@ -2,7 +2,7 @@
 
 use sempre_decide::Millis;
 use sempre_model::{
-    Condition, Warning, legacy,
+    Warning, legacy,
     webhook::{WebhookChange, Webhooks},
 };
 use std::collections::BTreeMap;
@@ -62,7 +62,7 @@ impl WarningFilter {
 mod tests {
     use super::*;
     use sempre_model::{
-        ClusterState, Command, FeatureLevel,
+        ClusterState, Command, Condition, FeatureLevel,
         command::Change,
         webhook::{Subject, Url},
     };

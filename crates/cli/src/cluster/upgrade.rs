@@ -7,7 +7,7 @@ use crate::{
     terminal::{self, Progress, fail::Fail},
 };
 use sempre_api::{
-    Client, ClientError, Status, codes,
+    Client, Status, codes,
     render::clean,
     units::show_ms,
     upgrade::{UpgradeRequest, UpgradeState},

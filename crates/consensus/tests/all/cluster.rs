@@ -453,7 +453,17 @@ async fn election_timeouts_follow_the_policy_at_open_and_on_change() {
     let term = old.standing().borrow().term;
     // Short timeouts first. Raft restarts, the leader stays, and proposals succeed.
     let quick = Policy { election_min_ms: 400, election_max_ms: 800, ..Policy::default() };
-    old.propose(init(quick)).await.unwrap();
+    let created = old.propose(init(quick)).await.unwrap();
+    let early = old.propose(set("k", 0)).await;
+    assert!(
+        matches!(early, Err(ProposeError::Rejected(_))),
+        "the level is raised first: {early:?}"
+    );
+    let raise = Command { at_unix_ms: 1, change: created.raise_to_oldest_level().unwrap() };
+    let raised = old.propose(raise).await.unwrap().version;
+    for member in &members {
+        record(member, "has the level", |r| r.version == raised).await;
+    }
     let change = |policy: Policy| Command {
         at_unix_ms: 2,
         change: Change::SetPolicy { policy: Box::new(policy), expect_version: None },

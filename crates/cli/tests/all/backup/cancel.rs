@@ -8,7 +8,6 @@ fn cancel_ends_a_file_backup_an_image_backup_and_a_scheduled_drill() {
     let check = "[drill]\nchecks = [\"while psql -c 'select 1'; do sleep 0.2; done\"]";
     let cluster = Cluster::formed(vec![data("m1").route(check)], &["backup_max_bytes_per_s=10kB"]);
     cluster.add_repository();
-    cluster.until_newest_level();
     let source = cluster.shared_dir("source").join("disk");
     fs::write(&source, vec![7; 8 << 20]).unwrap();
     for kind in ["files", "images"] {

@@ -61,7 +61,6 @@ fn image_in_s3_needs_few_requests_and_reports_object_lock() {
     let disk = cluster.shared_dir("disks").join("vm.raw");
     let mut content = write(&disk, 0, &vec![7; 16 * MB as usize]);
     let add = format!("backup images add vm --member m1 --path {}", disk.display());
-    cluster.until_newest_level();
     cluster.ok(&words(&add));
     let requests = |kind: &str| {
         let log = server.take_log().into_iter();
@@ -96,7 +95,6 @@ mod smoke {
         let disk = disks.join("vm.raw");
         cluster.ok(&["backup", "init", "main", "--dir", repository.to_str().unwrap()]);
         let add = format!("backup images add vm --member w1 --path {}", disk.display());
-        cluster.until_newest_level();
         cluster.ok(&words(&add));
         fails(&cluster, &add, "already exists");
         fails(&cluster, "backup images add Vm --member w1 --path /a", "not a valid image name");

@@ -17,7 +17,6 @@ fn new_cluster_takes_over_the_repository_with_the_saved_configuration() {
     let with = |words: &[&'static str]| [words, &at[..]].concat();
     let receiver = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let add = ["webhook", "add", "pager", &format!("http://{}/", receiver.local_addr().unwrap())];
-    old.until_newest_level();
     old.ok(&add);
     old.ok(&["backup", "run"]);
     old.ok(&["backup", "detach", "main", "--yes"]);

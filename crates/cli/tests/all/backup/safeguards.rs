@@ -30,7 +30,6 @@ impl Source {
 
     fn start_as(kind: &'static str, member: Spec) -> Self {
         let cluster = Cluster::formed(vec![member], &[]);
-        cluster.until_newest_level();
         let repository = cluster.shared_dir("repository");
         let file = cluster.shared_dir("source").join("content");
         let source = Self { cluster, kind, repository, file };

@@ -38,11 +38,6 @@ impl Cluster {
         })
     }
 
-    /// Waits until the cluster allows every feature of the binary under test.
-    pub fn until_newest_level(&self) {
-        self.until_field("/feature_level", sempre_model::FeatureLevel::SUPPORTED.0);
-    }
-
     /// Waits until the cluster state can be changed.
     pub fn until_quorum(&self) -> Value {
         self.until_field("/raft/quorum", true)

@@ -219,7 +219,6 @@ fn truncated_file_is_found_by_the_comparison_that_follows_a_scheduled_scrub() {
     cluster.until_sql("b", "select 1", "1");
     cluster.until_healthy();
     assert!(cluster.ok(&SCRUB).contains("`sempre compare`"));
-    cluster.until_newest_level();
     cluster.ok(&["config", "set", "scrub_schedule=*/2 * * * * *"]);
     cluster.until_condition(Condition::DataDiffers, "orders");
     // The read-only ports leave the standby out.

@@ -54,7 +54,6 @@ mod smoke {
 #[test]
 fn scrub_resumes_after_the_agent_is_killed() {
     let mut cluster = Cluster::start(["m1", "m2", "m3"].map(data).into(), &[]);
-    cluster.until_newest_level();
     cluster.ok(&["config", "set", "scrub_max_bytes_per_s=128kB"]);
     let mut command = cluster.member("m1").command();
     let waiting = command.args(["--json", "scrub", "m2"]).stdout(Stdio::piped()).spawn().unwrap();

@@ -89,10 +89,7 @@ impl Machine {
 
     fn run(&mut self) {
         self.cluster.run("m1");
-        self.until("the member works", |it| {
-            it["raft"]["quorum"] == true
-                && it["feature_level"] == sempre_model::FeatureLevel::SUPPORTED.0
-        });
+        self.until("the member works", |it| it["raft"]["quorum"] == true);
     }
 
     fn until(&self, what: &str, is_met: impl Fn(&Value) -> bool) -> Value {

@@ -132,7 +132,6 @@ mod full {
         let port = base_port();
         let receiver = receive(port);
         receiver.lock().unwrap().script = vec![400, 429];
-        cluster.until_newest_level();
         cluster.ok(&["webhook", "add", "ops", &format!("http://127.0.0.1:{port}/")]);
         cluster.switchover(&["--to", "m2"]);
         cluster.until_condition(
@@ -163,7 +162,6 @@ fn webhook_is_told_once_per_cluster() {
 
     let url = format!("http://127.0.0.1:{port}/s3cret");
 
-    cluster.until_newest_level();
     cluster.ok(&["webhook", "add", "ops", &url]);
 
     // The queue outlasts an outage of the receiver and the loss of the Raft leader.
@@ -222,7 +220,6 @@ mod smoke {
             let (code, _, error) = cluster.at("m1", &["webhook", "add", name, url]);
             assert!(code == 2 && !error.contains("s3cret"), "{code}: {error}");
         }
-        cluster.until_newest_level();
         cluster.ok(&["webhook", "add", "ops", &url]);
         cluster.ok(&["webhook", "test", "ops"]);
         assert_eq!(count("test"), 1);

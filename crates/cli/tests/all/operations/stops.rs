@@ -61,9 +61,7 @@ fn until_long_silent(cluster: &Cluster, name: &str) -> Value {
 }
 
 fn start(names: &[&str]) -> Cluster {
-    let cluster = Cluster::start(names.iter().map(|name| data(name)).collect(), &[]);
-    cluster.until_newest_level();
-    cluster
+    Cluster::start(names.iter().map(|name| data(name)).collect(), &[])
 }
 
 fn has_event(cluster: &Cluster, rule: &str) -> bool {
@@ -224,7 +222,6 @@ mod smoke {
     #[test]
     fn agent_restart_keeps_the_primary_and_its_sessions() {
         let mut cluster = Cluster::start(vec![data("m1"), data("m2"), witness("w1")], &[]);
-        cluster.until_newest_level();
         let (_router, standalone) = standalone_router(&cluster);
         let (routes, server) =
             ([cluster.member("m2").read_write(), standalone], cluster.postmaster("m1"));
