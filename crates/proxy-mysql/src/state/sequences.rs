@@ -100,7 +100,7 @@ impl ExpiredList {
         let (remote, host) = (like.remote, like.host.clone());
         let (headers, tls) = (proxy.headers.clone(), proxy.settings.server_tls.clone());
         identity.login.database.clear();
-        let role = self.role.as_deref().map_or(b"NONE".to_vec(), identifier);
+        let role = self.role.as_deref().map_or(b"NONE".to_vec(), raw_identifier);
         let names = async move {
             let stream = TcpStream::connect(remote).await.ok()?;
             let mut greeted = Greeted::read(stream, &host).await.ok()?;

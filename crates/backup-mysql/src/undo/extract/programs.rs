@@ -1,6 +1,6 @@
 //! Rewrites views, routines, triggers and events for a copy of their database. The module is pure.
 
-use crate::undo::sql::{self, Kind, Token, edited, tokens};
+use crate::undo::sql::{Kind, Token, edited, tokens};
 use sempre_mysql::identifier;
 use std::collections::BTreeSet;
 

@@ -11,7 +11,7 @@ use crate::undo::sql::tokens_in;
 use flate2::bufread::ZlibDecoder;
 use sempre_backup_jobs::undo::Operation;
 use sempre_wire::my::{
-    binlog::{self, CHECKSUM_BYTES, Charset, HEADER_BYTES, Header, Query, kind},
+    binlog::{self, Begin, CHECKSUM_BYTES, Charset, HEADER_BYTES, Header, Query, kind},
     text::Dialect,
 };
 use std::{
@@ -51,6 +51,7 @@ pub(super) struct Transaction {
     /// The collation ID of a statement that destroys an object whose name cannot be decoded.
     pub undecoded: Option<u16>,
     is_mariadb: bool,
+    is_standalone: bool,
     statements: usize,
     tables: HashMap<u64, TableMap>,
 }
@@ -94,12 +95,13 @@ impl Transaction {
             }
             let mut event = (&mut input).take(body_length(header, trailer)?);
             match header.kind {
-                kind::MARIADB_GTID => self.is_mariadb = true,
+                kind::MARIADB_GTID => {
+                    let begin = Begin::parse(&beginning(&head, &mut event)?);
+                    self.is_mariadb = true;
+                    self.is_standalone = begin.is_some_and(|begin| begin.is_standalone);
+                }
                 kind::QUERY | kind::COMPRESSED_QUERY => {
-                    let mut start = head.to_vec();
-                    (&mut event)
-                        .take(Query::PREFIX_MAX as u64 + STATEMENT_MAX)
-                        .read_to_end(&mut start)?;
+                    let start = beginning(&head, &mut event)?;
                     let query = Query::parse(&start).map_err(io::Error::other)?;
                     self.query(query, header.kind != kind::QUERY)?;
                 }
@@ -124,6 +126,11 @@ impl Transaction {
             true => inflate(&mut query.statement)?.take(STATEMENT_MAX).read_to_end(&mut sql)?,
             false => query.statement.take(STATEMENT_MAX).read_to_end(&mut sql)?,
         };
+        // Before the rows of a `CREATE ... SELECT`, MariaDB logs a definition that it has generated
+        // in UTF-8. The event still names the client's character set.
+        if !self.is_standalone && sql.starts_with(b"CREATE OR REPLACE TABLE ") {
+            query.charset = Charset::Utf8;
+        }
         let (text, database) =
             (query.charset.decode(&sql), String::from_utf8_lossy(query.database));
         let tokens = tokens_in(text.as_bytes(), Dialect::logged(self.is_mariadb));
@@ -138,9 +145,12 @@ impl Transaction {
         let effects = effects(&tokens, &database);
         let is_cut = sql.len() as u64 == STATEMENT_MAX && effects.len() > 1;
         for effect in effects {
-            let mut names = effect.table.iter().chain([&effect.database]);
             if let Charset::Other(collation) = query.charset
-                && names.any(|name| name.contains(char::REPLACEMENT_CHARACTER))
+                && effect
+                    .table
+                    .iter()
+                    .chain([&effect.database])
+                    .any(|name| name.contains(char::REPLACEMENT_CHARACTER))
             {
                 self.undecoded = Some(collation);
             }
@@ -202,6 +212,13 @@ impl Transaction {
         }
         Ok(())
     }
+}
+
+/// An event with its header, up to the part of a statement that is parsed.
+fn beginning(head: &[u8], body: impl Read) -> io::Result<Vec<u8>> {
+    let mut event = head.to_vec();
+    body.take(Query::PREFIX_MAX as u64 + STATEMENT_MAX).read_to_end(&mut event)?;
+    Ok(event)
 }
 
 /// The length of an event without its header and its checksum.
