@@ -224,4 +224,5 @@ fn mistakes_are_found_and_undone_in_mariadb() {
     mistakes_are_found_and_undone(&MARIADB, "standbys", &["a", "b"]);
 }
 
+mod names;
 mod variants;
