@@ -101,10 +101,8 @@ async fn truncated_partial_yields_its_complete_frames_until_superseded() -> Resu
     let mut flipped = whole.clone();
     flipped[whole.len() - 20] ^= 4;
     fs::write(&file, &flipped)?;
-    assert!(matches!(
-        repository.wal_end(timeline, Lsn(0), SEGMENT).await,
-        Err(sempre_backup::Error::Damaged { .. })
-    ));
+    let error = repository.wal_end(timeline, Lsn(0), SEGMENT).await.unwrap_err();
+    assert!(error.to_string().contains("is damaged"), "{error}");
     fs::write(&file, &whole)?;
 
     // Another writer begins again at the segment's beginning, and gets less far.
