@@ -113,7 +113,7 @@ pub fn text(path: &Path) -> &str {
 
 /// The body of a successful response to a GET request without TLS.
 pub fn http_get(address: &str, path: &str) -> Option<String> {
-    http_get_within(sempre_test_support::PATIENCE, address, path)
+    http_get_within(sempre_test_support::poll::PATIENCE, address, path)
 }
 
 fn http_get_within(limit: Duration, address: &str, path: &str) -> Option<String> {
