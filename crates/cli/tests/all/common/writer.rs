@@ -36,4 +36,3 @@ pub async fn connect(dsn: &str) -> Client {
     tokio::spawn(connection);
     client
 }
-

@@ -123,7 +123,8 @@ pub fn without_discarded_transaction(mut setup: Setup) {
         until("the transaction is archived", || (flushed(&setup)? > before).then_some(()));
         signal_database(&setup.cluster, "a", Signal::SIGKILL);
         let error = client.join().unwrap().expect_err("the transaction was acknowledged");
-        assert!(error.contains("ERROR 2013"), "{error}");
+        // The client reports the loss of a connection with TLS under a code of its own.
+        assert!(error.contains("ERROR 2013") || error.contains("ERROR 2026"), "{error}");
     });
     setup.cluster.kill_members(&["a"]);
     for standby in ["b", "c"] {
