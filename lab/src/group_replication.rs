@@ -32,12 +32,15 @@ const METADATA: &str = "create user router@'%' identified by 'lab'; grant all on
     create table v2_cs_members (cluster_id varchar(36) primary key, clusterset_id varchar(36)); \
     create table v2_router_options (router_id int primary key, router_options json); \
     insert into v2_router_options values (1, '{}'); \
-    create table v2_routers (router_id int primary key, router_name text, address text, version text, last_check_in timestamp null, attributes json, options json); \
+    create table v2_routers (router_id int primary key, router_name text, address text, version \
+    text, last_check_in timestamp null, attributes json, options json); \
     insert into v2_routers values (1, 'lab', 'app', '', null, '{}', '{}'); \
     create table v2_gr_clusters (cluster_id varchar(36) primary key, cluster_name text, group_name text); \
     insert into v2_gr_clusters values ('lab', 'lab', @@group_replication_group_name); \
-    create table v2_instances (mysql_server_uuid varchar(36) primary key, cluster_id varchar(36), endpoint text, xendpoint text, attributes json, label text); \
-    insert into v2_instances select member_id, 'lab', concat(member_host, ':', member_port), null, '{}', member_host from performance_schema.replication_group_members;";
+    create table v2_instances (mysql_server_uuid varchar(36) primary key, cluster_id varchar(36), \
+    endpoint text, xendpoint text, attributes json, label text); \
+    insert into v2_instances select member_id, 'lab', concat(member_host, ':', member_port), null, \
+    '{}', member_host from performance_schema.replication_group_members;";
 
 /// A running rig. Dropping it removes all its processes and files.
 #[derive(Debug)]
@@ -254,7 +257,8 @@ impl Rig for GroupReplication {
         let mut client = self.base.topology.command(from, None, "mariadb");
         client.args(["--no-defaults", "-uroot", "--socket"]);
         client.arg(self.base.root.join(from).join("socket"));
-        let statement = "set @next = (select member_id from performance_schema.replication_group_members where member_id <> @@server_uuid limit 1); select group_replication_set_as_primary(@next)";
+        let statement = "set @next = (select member_id from performance_schema.replication_group_members where \
+             member_id <> @@server_uuid limit 1); select group_replication_set_as_primary(@next)";
         let mut client = tokio::process::Command::from(client);
         let printed = client.args(["-e", statement]).output().await?;
         let error = String::from_utf8_lossy(&printed.stderr);

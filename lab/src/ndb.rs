@@ -18,7 +18,8 @@ const DATA_HOSTS: [&str; 2] = ["h1", "h2"];
 const WITNESS: &str = "h3";
 const START_DEADLINE: Duration = Duration::from_secs(180);
 /// Counts the data nodes that serve and are connected to the arbitrator.
-const READY: &str = "select count(*) from ndbinfo.nodes join ndbinfo.membership using (node_id) where status = _binary 'STARTED' and arb_connected = _binary 'Yes'";
+const READY: &str = "select count(*) from ndbinfo.nodes join ndbinfo.membership using (node_id) where status = \
+     _binary 'STARTED' and arb_connected = _binary 'Yes'";
 
 /// The directory of the NDB programs: `SEMPRE_NDB_BIN`, or else that of `scripts/ndb.sh`.
 pub fn bin() -> Result<PathBuf> {

@@ -17,7 +17,9 @@ pub fn line(run: &Run) -> String {
     }
     let saw = match &run.load {
         Some(load) => format!(
-            "stall {:5} ms (half the writers up to {}), {} errors, {} retried, {} unknown, {} lost, {} wrong answers, {} sessions cut, {} rows, p50 {} ms, healthy after {} ms, {} -> {}",
+            "stall {:5} ms (half the writers up to {}), {} errors, {} retried, {} unknown, {} \
+             lost, {} wrong answers, {} sessions cut, {} rows, p50 {} ms, healthy after {} ms, {} \
+             -> {}",
             load.stall_ms,
             median(load.stall_each_ms.clone()),
             load.errors,

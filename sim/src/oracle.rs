@@ -112,7 +112,11 @@ impl World {
             Some((newer, other)) if newer > generation || newer == generation && other != m => {
                 self.violated(
                     "one-acknowledges",
-                    format!("m{m} of generation {generation} acknowledges commit {} after m{other} did of generation {newer}", commit.commit),
+                    format!(
+                        "m{m} of generation {generation} acknowledges commit {} after m{other} did \
+                         of generation {newer}",
+                        commit.commit
+                    ),
                 );
             }
             _ => self.oracle.acked = Some((generation, m)),

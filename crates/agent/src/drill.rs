@@ -110,9 +110,11 @@ impl Drill<'_> {
             confirmed?;
         }
         let comparison = comparison.conclude().map_err(|objects| {
-            let notes = result.recovered.notes.iter().fold(String::new(), |all, note| all + "; " + note);
+            let notes =
+                result.recovered.notes.iter().fold(String::new(), |all, note| all + "; " + note);
             Error::Refused(format!(
-                "the restored data differ from the primary's in {objects}{notes}. Run `sempre compare` to check the standbys, from which backups are taken. {NEW_BACKUP}"
+                "the restored data differ from the primary's in {objects}{notes}. Run `sempre \
+                 compare` to check the standbys, from which backups are taken. {NEW_BACKUP}"
             ))
         })?;
 

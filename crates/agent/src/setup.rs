@@ -295,9 +295,10 @@ async fn call_with_token(
     let what = format!("{what}: no address in the token answered");
     let next = "Check that `sempre run` is running on these members, and that their peer port is reachable.";
     let error = match foreign {
-        true => codes::PEER_REFUSED
-            .error(what, tried.join("\n"))
-            .next(format!("Create a new token on a member of the intended cluster: `sempre {issuer}`. A token from before `sempre rotate` is no longer valid.")),
+        true => codes::PEER_REFUSED.error(what, tried.join("\n")).next(format!(
+            "Create a new token on a member of the intended cluster: `sempre {issuer}`. A \
+                 token from before `sempre rotate` is no longer valid."
+        )),
         false => codes::UNREACHABLE.error(what, tried.join("\n")).next(next),
     };
     Err(error.into())

@@ -48,7 +48,8 @@ pub enum ClientError {
         tried: String,
     },
     /// The response could not be parsed.
-    #[error("could not parse the response from {url}: {why} ({code}). {next}", code = codes::BAD_ANSWER, next = codes::BAD_ANSWER.entry().next)]
+    #[error("could not parse the response from {url}: {why} ({code}). {next}",
+        code = codes::BAD_ANSWER, next = codes::BAD_ANSWER.entry().next)]
     BadAnswer {
         /// The requested URL.
         url: String,

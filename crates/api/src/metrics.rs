@@ -273,7 +273,12 @@ fn patroni(snapshot: &Snapshot, page: &mut Page) {
         flag(database.is_some_and(|d| !d.pending_restart.is_empty())),
     );
     page.gauge("patroni_is_paused", "1 if the cluster is paused.", flag(snapshot.record.paused));
-    page.gauge("patroni_postgres_state", "State of the database: 4 creating replica, 5 running, 6 starting, 8 start failed, 11 stopping, 12 stopped, 14 crashed, -1 unknown.", patroni_terms::state_name(database, busy).1);
+    page.gauge(
+        "patroni_postgres_state",
+        "State of the database: 4 creating replica, 5 running, 6 starting, 8 start failed, 11 \
+         stopping, 12 stopped, 14 crashed, -1 unknown.",
+        patroni_terms::state_name(database, busy).1,
+    );
     let priority = snapshot.own_member().map_or(0, |member| {
         // In Patroni, 0 means never and the default is 1.
         if member.can_lead() { member.tags.priority.saturating_add(1).max(1) } else { 0 }

@@ -367,7 +367,11 @@ impl Run<'_> {
             self.transfer.problem(format!("everything was copied, but unused data stay: {why}"));
         }
         for refusal in report.refusals {
-            self.transfer.problem(format!("everything was copied, but {refusal}; confirm that with `sempre backup prune --repository {}`", self.task.to.name));
+            self.transfer.problem(format!(
+                "everything was copied, but {refusal}; confirm that with `sempre backup prune \
+                 --repository {}`",
+                self.task.to.name
+            ));
         }
         Ok(())
     }

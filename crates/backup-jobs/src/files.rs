@@ -18,7 +18,8 @@ pub use sempre_file_backup::{
 };
 
 /// Why a set with the root directory is refused.
-pub const SYSTEM_NEEDS_TABLE: &str = "the root directory needs a `[[files]]` table with `path = \"/\"` in the member's config file; add one and restart the agent, or run `sempre setup --system`";
+pub const SYSTEM_NEEDS_TABLE: &str = "the root directory needs a `[[files]]` table with `path = \"/\"` in the member's config file; \
+     add one and restart the agent, or run `sempre setup --system`";
 /// The number of missing snapshots that a message names.
 const NAMED_MAX: usize = 10;
 

@@ -45,7 +45,8 @@ impl ArchivedCommits {
         match self.backups.is_empty() {
             true => "no backup precedes them, so they cannot be restored".to_owned(),
             false => format!(
-                "`sempre restore --repository {repository} --timeline {timeline} --target DIR` restores them, until retention removes the backups before them",
+                "`sempre restore --repository {repository} --timeline {timeline} --target DIR` \
+                 restores them, until retention removes the backups before them",
                 timeline = self.timeline
             ),
         }
@@ -80,7 +81,8 @@ pub async fn warning_before_promotion(
     };
     let (kind, commits) = found?;
     Some(format!(
-        "repository {name} has {}; those that {successor} lacks are left out, unless it can replay them before its promotion; afterwards, {}",
+        "repository {name} has {}; those that {successor} lacks are left out, unless it can replay \
+         them before its promotion; afterwards, {}",
         commits.describe(kind),
         commits.remedy(name)
     ))
@@ -102,7 +104,9 @@ pub async fn commits_after(
 /// The warning about a repository that could not be read.
 pub fn unchecked(repository: &str, why: &str) -> String {
     format!(
-        "repository {repository} could not be checked for later commits ({why}); once it can be read, `sempre restore --repository {repository} --target DIR` names any that were left out"
+        "repository {repository} could not be checked for later commits ({why}); once it can be \
+         read, `sempre restore --repository {repository} --target DIR` names any that were left \
+         out"
     )
 }
 

@@ -169,7 +169,8 @@ fn store(at: &StoreAt, endpoint: Option<&PeerEndpoint>) -> Result<Arc<dyn Store>
 fn remote(at: &StoreAt, endpoint: Option<&PeerEndpoint>) -> Result<Remote> {
     let (StoreAt::Member(on), Some(endpoint)) = (at, endpoint) else {
         return Err(Error::Refused(format!(
-            "cannot connect to {at}: its member or this host is not in the cluster. On the host that has the directory, open it with `--dir` and the key"
+            "cannot connect to {at}: its member or this host is not in the cluster. On the host \
+             that has the directory, open it with `--dir` and the key"
         )));
     };
     let PeerEndpoint { hosts, port, tls } = endpoint.clone();

@@ -117,7 +117,8 @@ impl Source<'_> {
             }
             if since.elapsed() > CATCH_UP_TIMEOUT {
                 return Err(Error::Refused(format!(
-                    "{} is at {now} and does not advance, but the archived log begins after {start}. `sempre status` shows why it is behind",
+                    "{} is at {now} and does not advance, but the archived log begins after \
+                     {start}. `sempre status` shows why it is behind",
                     self.server.me
                 )));
             }

@@ -69,7 +69,8 @@ pub(crate) async fn copy(source: &mut Source<'_>, writing: &mut Writing) -> Resu
             }
             sempre_mysql::Error::Server { code: FILE_EXISTS, message } => {
                 return Err(Error::Refused(format!(
-                    "MySQL cannot back up a tablespace outside its data directory ({message}). Move it with `ALTER TABLE ... TABLESPACE = innodb_file_per_table`"
+                    "MySQL cannot back up a tablespace outside its data directory ({message}). \
+                     Move it with `ALTER TABLE ... TABLESPACE = innodb_file_per_table`"
                 )));
             }
             error => return Err(Error::Refused(format!("`CLONE LOCAL` failed: {error}"))),
@@ -111,7 +112,11 @@ async fn executed_without_load(source: &mut Source<'_>) -> Result<Option<State>>
         }
         tokio::time::sleep(RETRY_INTERVAL).await;
     }
-    Err(Error::Refused("a dump is being loaded without the binary log, so the copy would lack rows. Repeat the backup after the load".into()))
+    Err(Error::Refused(
+        "a dump is being loaded without the binary log, so the copy would lack rows. Repeat the \
+         backup after the load"
+            .into(),
+    ))
 }
 
 /// Ends the clone of a backup that was killed. The server would complete it.

@@ -83,7 +83,9 @@ impl Definitions {
     pub fn note(&self) -> Option<String> {
         let tables = Vec::from_iter(self.volatile.iter().cloned()).join(", ");
         (!tables.is_empty()).then(|| format!(
-            "the replay generates other values than the primary had: a column with a default such as UUID() was added to {tables} after the backup, and the log lacks the values of the rows that existed then. Only a later backup of the primary has them"
+            "the replay generates other values than the primary had: a column with a default such \
+             as UUID() was added to {tables} after the backup, and the log lacks the values of the \
+             rows that existed then. Only a later backup of the primary has them"
         ))
     }
 }

@@ -102,7 +102,10 @@ impl Dump {
     ) -> Result<Option<Self>> {
         let flavour = session.flavour();
         // The write timeout allows for a slow repository.
-        let mut settings = flavour.translate("SET @master_binlog_checksum = @@global.binlog_checksum, net_write_timeout = 600, @master_heartbeat_period");
+        let mut settings = flavour.translate(
+            "SET @master_binlog_checksum = @@global.binlog_checksum, net_write_timeout = 600, \
+             @master_heartbeat_period",
+        );
         settings += &format!(" = {HEARTBEAT_NS}");
         let id = READER_IDS + rand::random_range(0..1 << 29);
         let command = match flavour {
@@ -280,7 +283,8 @@ impl Dump {
         } else if self.has_checksums && rest.crc != binlog::CRC_OF_INTACT_EVENT {
             let gtid = self.open.as_ref().map(|open| open.begin.gtid.to_string());
             return Err(Error::Refused(format!(
-                "transaction {} has a wrong checksum in the primary's binary log. Run `sempre switchover`, so that another member's log is archived",
+                "transaction {} has a wrong checksum in the primary's binary log. Run `sempre \
+                 switchover`, so that another member's log is archived",
                 gtid.unwrap_or_default()
             )));
         } else if rest.ends_transaction {

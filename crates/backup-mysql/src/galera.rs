@@ -94,7 +94,9 @@ pub(crate) async fn compare_numbers(server: &MysqlServer, local: &mut Session) -
         return Ok(());
     }
     Err(Error::Refused(format!(
-        "the GTID {last} names different transactions on {me} and on the primary {}, so the archived log does not fit a backup of {me}. Run `sempre reinit MEMBER` for each member but the primary",
+        "the GTID {last} names different transactions on {me} and on the primary {}, so the \
+         archived log does not fit a backup of {me}. Run `sempre reinit MEMBER` for each member \
+         but the primary",
         primary.name
     )))
 }

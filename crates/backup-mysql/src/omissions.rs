@@ -92,6 +92,9 @@ pub(crate) async fn csv_note(session: &mut Session) -> Result<Option<String>> {
     }
     let fixed = tables(session, "ENGINE = 'CSV' AND ROW_FORMAT = 'Fixed'").await?;
     Ok(names(&fixed).map(|names| {
-        format!("MariaDB cannot replay an UPDATE or DELETE of these CSV tables until you run `ALTER TABLE ... ROW_FORMAT = DYNAMIC` on them: {names}")
+        format!(
+            "MariaDB cannot replay an UPDATE or DELETE of these CSV tables until you run `ALTER \
+             TABLE ... ROW_FORMAT = DYNAMIC` on them: {names}"
+        )
     }))
 }

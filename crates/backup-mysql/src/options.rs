@@ -74,7 +74,8 @@ pub(crate) async fn read(session: &mut Session, cluster: &ClusterSettings) -> Re
     match options.get("innodb_data_file_path").filter(|files| files.contains('/')) {
         None => Ok(options),
         Some(files) => Err(Error::Refused(format!(
-            "`innodb_data_file_path` is `{files}`, so a restore would write outside its target. Keep the system tablespace in the data directory"
+            "`innodb_data_file_path` is `{files}`, so a restore would write outside its target. \
+             Keep the system tablespace in the data directory"
         ))),
     }
 }

@@ -64,7 +64,8 @@ impl<'a> Restore<'a> {
         // MySQL upgrades the files of an older release. MariaDB cannot prepare them.
         if (major, minor) < needed || (major, minor) > needed && flavour == Flavour::Mariadb {
             return Err(Error::Refused(format!(
-                "backup {} is of {} {}.{}, but the installed version is {major}.{minor}. Name the directory of that version's programs with --bin-dir",
+                "backup {} is of {} {}.{}, but the installed version is {major}.{minor}. Name the \
+                 directory of that version's programs with --bin-dir",
                 plan.backup.id,
                 flavour.name(),
                 needed.0,
@@ -76,7 +77,8 @@ impl<'a> Restore<'a> {
             && next.unix_ms / 1000 == target / 1000
         {
             plan.notes.push(format!(
-                "MariaDB logs whole seconds, so the commits in the second of the target ({}) are left out, from {} on; --to-gtid selects an exact transaction",
+                "MariaDB logs whole seconds, so the commits in the second of the target ({}) are \
+                 left out, from {} on; --to-gtid selects an exact transaction",
                 show_time(*target),
                 next.id
             ));
@@ -149,7 +151,9 @@ impl<'a> Restore<'a> {
         if is_locked {
             for table in relocate(&mut server.session).await? {
                 self.plan.notes.push(format!(
-                    "{table} had a DATA DIRECTORY, and an XA transaction has locked it; once that has ended, run `ALTER TABLE ... FORCE, ALGORITHM = COPY` on a server with --skip-symbolic-links, before any other change of its definition"
+                    "{table} had a DATA DIRECTORY, and an XA transaction has locked it; once that \
+                     has ended, run `ALTER TABLE ... FORCE, ALGORITHM = COPY` on a server with \
+                     --skip-symbolic-links, before any other change of its definition"
                 ));
             }
         }
@@ -186,7 +190,8 @@ impl<'a> Restore<'a> {
         let keyring = target.join(crate::keyring::COPY);
         if keyring.exists() {
             self.plan.notes.push(format!(
-                "the replay has created a master key, so a server on these data needs the keyring {}; it also has the other keys, so move it out of the data directory",
+                "the replay has created a master key, so a server on these data needs the keyring \
+                 {}; it also has the other keys, so move it out of the data directory",
                 keyring.display()
             ));
         }

@@ -222,7 +222,8 @@ impl Incomplete {
         let Some(cause) = self.note() else { return Ok(()) };
         let inexact = self.inexact.as_ref().map(|note| format!("; {note}")).unwrap_or_default();
         let why = format!(
-            "{cause}{inexact}. All other tables can be restored to the target. For the named ones, choose an earlier target, or a later backup"
+            "{cause}{inexact}. All other tables can be restored to the target. For the named ones, \
+             choose an earlier target, or a later backup"
         );
         Err(Error::Replay(Box::new(Error::Partial(why))))
     }

@@ -80,7 +80,8 @@ async fn wait_for_replay(session: &Session, checkpoint: Lsn) -> Result<()> {
         }
         if !waiting.pause(replayed).await {
             return Err(Error::Unreachable(format!(
-                "the standby needs the checkpoint before {checkpoint}, and has stopped replaying at {replayed}. Back up another member with --member"
+                "the standby needs the checkpoint before {checkpoint}, and has stopped replaying \
+                 at {replayed}. Back up another member with --member"
             )));
         }
     }

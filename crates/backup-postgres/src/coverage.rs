@@ -178,7 +178,8 @@ impl Coverage {
         self.histories.get(&served).cloned().ok_or_else(|| {
             let there: Vec<String> = there.iter().map(Timeline::to_string).collect();
             Error::Unreachable(format!(
-                "the history of the current timeline {served} is damaged or missing. Select another timeline with `--timeline`; the repository has WAL of {}",
+                "the history of the current timeline {served} is damaged or missing. Select \
+                 another timeline with `--timeline`; the repository has WAL of {}",
                 there.join(", ")
             ))
         })

@@ -19,7 +19,9 @@ pub enum Error {
     Postgres(#[from] sempre_postgres::Error),
     /// The repository is ahead of the server.
     #[error(
-        "the repository has WAL up to {archived} of timeline {timeline}, but the server only up to {server}: the server has lost acknowledged WAL. Archiving has stopped to preserve that WAL; restore from the repository"
+        "the repository has WAL up to {archived} of timeline {timeline}, but the server only up to \
+         {server}: the server has lost acknowledged WAL. Archiving has stopped to preserve that \
+         WAL; restore from the repository"
     )]
     ServerBehind {
         /// The timeline.
@@ -31,7 +33,9 @@ pub enum Error {
     },
     /// The WAL that a base backup needs was not archived.
     #[error(
-        "the WAL up to {stop} is not in the repository {repository}, and nothing has arrived for {seconds} s. A base backup cannot be restored without it; check the archiver in `sempre status`"
+        "the WAL up to {stop} is not in the repository {repository}, and nothing has arrived for \
+         {seconds} s. A base backup cannot be restored without it; check the archiver in `sempre \
+         status`"
     )]
     NoWal {
         /// The position up to which WAL is needed.
@@ -51,7 +55,8 @@ pub enum Error {
     },
     /// A backup began on a timeline other than the one whose WAL summaries it used.
     #[error(
-        "the backup began on timeline {is}, but the control file showed {thought}, so it was not published. Take another one; `--full` does not use WAL summaries"
+        "the backup began on timeline {is}, but the control file showed {thought}, so it was not \
+         published. Take another one; `--full` does not use WAL summaries"
     )]
     OtherTimeline {
         /// The timeline in the control file.

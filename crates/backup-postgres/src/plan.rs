@@ -72,7 +72,8 @@ impl RecoveryPlan {
         let (needed, found) = (plan.backup.version_num / 10_000, installation.major);
         if needed != found {
             return Err(Error::Unreachable(format!(
-                "the target needs backup {} of PostgreSQL {needed}, but the binaries are of PostgreSQL {found}: use `sempre restore --target DIR --backup {0}`",
+                "the target needs backup {} of PostgreSQL {needed}, but the binaries are of \
+                 PostgreSQL {found}: use `sempre restore --target DIR --backup {0}`",
                 plan.backup.id
             )));
         }

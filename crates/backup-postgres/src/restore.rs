@@ -141,7 +141,12 @@ impl<'a> Restore<'a> {
         let rules = |saved: &Configuration| (saved.server.hba.clone(), saved.server.ident.clone());
         let newest = Configuration::newest(self.repository).await.ok().flatten();
         if configuration.is_none() {
-            notes.push("the repository has no readable saved configuration, so the cluster's parameters are left out, and pg_hba.conf admits only local users; review pg_hba.conf.from-backup".to_owned());
+            notes.push(
+                "the repository has no readable saved configuration, so the cluster's parameters \
+                 are left out, and pg_hba.conf admits only local users; review \
+                 pg_hba.conf.from-backup"
+                    .to_owned(),
+            );
         } else if newest.as_ref().map(rules) != configuration.as_ref().map(rules) {
             notes.push("pg_hba.conf and pg_ident.conf are those of the target; the cluster's rules were changed later".to_owned());
         }
@@ -200,7 +205,8 @@ impl<'a> Restore<'a> {
             && end <= last
         {
             return Err(Error::Unreachable(format!(
-                "recovery ended at {end}, although the repository had WAL up to {last}: a segment is invalid, or was removed meanwhile. Run `sempre backup verify`"
+                "recovery ended at {end}, although the repository had WAL up to {last}: a segment \
+                 is invalid, or was removed meanwhile. Run `sempre backup verify`"
             )));
         }
         let mut saved = self.server_configuration(prepared);

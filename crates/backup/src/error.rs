@@ -94,7 +94,8 @@ pub enum Error {
         known: u16,
     },
     /// The backup does not exist.
-    #[error("there is no backup {wanted}{}", if .there.is_empty() { "; the repository has none".to_owned() } else { format!("; there are {}", .there.join(", ")) })]
+    #[error("there is no backup {wanted}{}",
+        if .there.is_empty() { "; the repository has none".to_owned() } else { format!("; there are {}", .there.join(", ")) })]
     NoBackup {
         /// The requested name.
         wanted: String,
@@ -102,7 +103,8 @@ pub enum Error {
         there: Vec<String>,
     },
     /// The backup was not forgotten, or has already been removed.
-    #[error("backup {wanted} is not among the forgotten backups that still exist{}", if .there.is_empty() { String::new() } else { format!("; there are {}", .there.join(", ")) })]
+    #[error("backup {wanted} is not among the forgotten backups that still exist{}",
+        if .there.is_empty() { String::new() } else { format!("; there are {}", .there.join(", ")) })]
     NotForgotten {
         /// The requested name.
         wanted: String,
@@ -121,7 +123,8 @@ pub enum Error {
     },
     /// Garbage collection revoked the backup, because its writer was silent for too long.
     #[error(
-        "backup {id} was revoked: its writer sent no heartbeat within its lease ({lease_minutes} minutes). Only this attempt is lost; start it again"
+        "backup {id} was revoked: its writer sent no heartbeat within its lease ({lease_minutes} \
+         minutes). Only this attempt is lost; start it again"
     )]
     Revoked {
         /// The backup's ID.
@@ -131,7 +134,8 @@ pub enum Error {
     },
     /// A failover has fenced the archivers of this generation.
     #[error(
-        "the repository {repository} no longer accepts the log of generation {generation}: a failover to generation {below} has fenced it. Archiving continues from the new primary"
+        "the repository {repository} no longer accepts the log of generation {generation}: a \
+         failover to generation {below} has fenced it. Archiving continues from the new primary"
     )]
     Fenced {
         /// The repository.
@@ -143,7 +147,9 @@ pub enum Error {
     },
     /// The other site of the cluster has become the primary site.
     #[error(
-        "the repository {repository} is used by the other site since site epoch {epoch}, so this site no longer writes to it. That site has taken over; restore the network between the sites"
+        "the repository {repository} is used by the other site since site epoch {epoch}, so this \
+         site no longer writes to it. That site has taken over; restore the network between the \
+         sites"
     )]
     SiteFenced {
         /// The repository.
@@ -153,7 +159,9 @@ pub enum Error {
     },
     /// Another cluster has taken the repository over.
     #[error(
-        "the repository {repository} was taken over by the cluster with ID {owner}, so this cluster no longer writes to it. Detach it with `sempre backup detach NAME`, and create a new one"
+        "the repository {repository} was taken over by the cluster with ID {owner}, so this \
+         cluster no longer writes to it. Detach it with `sempre backup detach NAME`, and create a \
+         new one"
     )]
     TakenOver {
         /// The repository.

@@ -25,7 +25,8 @@ pub fn mass_expiry_refusal(lost: usize, of: usize) -> Option<String> {
 pub fn mass_trim_refusal(lost: usize, of: usize) -> Option<String> {
     is_mass_deletion(lost, of).then(|| {
         format!(
-            "retention would take {lost} of {of} backups out of the recovery window in one run, so it kept their log; `sempre backup prune --dry-run` lists them"
+            "retention would take {lost} of {of} backups out of the recovery window in one run, so \
+             it kept their log; `sempre backup prune --dry-run` lists them"
         )
     })
 }

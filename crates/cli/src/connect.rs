@@ -193,9 +193,16 @@ pub fn parse_token(text: &str) -> io::Result<String> {
 fn token_error(config: &Config, file: &Path, error: &io::Error) -> ActionError {
     let next = match error.kind() {
         ErrorKind::PermissionDenied => {
-            format!("Run the command as root or as the system user `{}`. Or set {TOKEN_VARIABLE} to your own token.", config.user)
+            format!(
+                "Run the command as root or as the system user `{}`. Or set {TOKEN_VARIABLE} to your own token.",
+                config.user
+            )
         }
-        _ => "Check that --config names this member's config file. Every member has the same token, so the file can be copied from another member.".into(),
+        _ => {
+            "Check that --config names this member's config file. Every member has the same token, \
+             so the file can be copied from another member."
+                .into()
+        }
     };
     let what = format!("cannot read the REST token {}", file.display());
     codes::UNAUTHORISED.error(what, error.to_string()).next(next)

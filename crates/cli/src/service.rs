@@ -25,7 +25,8 @@ use std::{
 pub const UNIT_CONFIG: &str = "/etc/sempre/sempre.toml";
 const UNITS: &str = "/etc/systemd/system";
 /// The message of a blocked service.
-const ADVICE: &str = "Blocked by sempre, because the data of this server may be stale or in use. To get the database back, run 'sempre leave' (install sempre again if it was removed)";
+const ADVICE: &str = "Blocked by sempre, because the data of this server may be stale or in use. To get the \
+     database back, run 'sempre leave' (install sempre again if it was removed)";
 /// The beginning of each line that the block adds to a start file.
 const OWN_LINES: [&str; 2] = ["# Blocked by sempre", "disabled # by sempre"];
 

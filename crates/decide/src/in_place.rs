@@ -126,7 +126,8 @@ pub(crate) fn restored_and_fenced(
     match fenced.end_of(restored.timeline) == Some(restored.lsn) {
         true => Ok(member.clone()),
         false => Err(format!(
-            "{member} was restored up to {} on timeline {}, but is at {} on timeline {}: run `sempre restore --in-place` again, with any recovery target",
+            "{member} was restored up to {} on timeline {}, but is at {} on timeline {}: run \
+             `sempre restore --in-place` again, with any recovery target",
             restored.lsn, restored.timeline, fenced.lsn, fenced.timeline
         )),
     }

@@ -180,7 +180,11 @@ pub fn continue_with(view: &LeaderView, to: &MemberId) -> Result<NdbChange, Stri
         return Err("the management node is not available, so a data node may still be serving; start the witness".into());
     }
     if rollback::is_partial(view) {
-        return Err("only one node group went backwards, and NDB cannot start with both; put a newer volume back, or rebuild the cluster from a backup".into());
+        return Err(
+            "only one node group went backwards, and NDB cannot start with both; put a newer \
+             volume back, or rebuild the cluster from a backup"
+                .into(),
+        );
     }
     let has_data = |id| node_report(view, id).is_some_and(|it| it.has_data);
     let is_usable = |id| {

@@ -99,7 +99,8 @@ pub async fn check(config: &Config, own: &Settings) -> Result<(Option<String>, V
         }
     }
     if set_name.is_some() && value(KEY_FILE).is_none() {
-        let why = "is in a replica set without a known key file; enable `security.keyFile` on all its servers, and name the configuration file in `[mongodb] config_file`";
+        let why = "is in a replica set without a known key file; enable `security.keyFile` on all its \
+             servers, and name the configuration file in `[mongodb] config_file`";
         return Err(unsupported(&data, why));
     }
     Ok((set_name, hosts))
@@ -116,7 +117,8 @@ pub async fn preview(config: &Config) -> Result<Vec<String>> {
     }
     let kind = match set_name {
         Some(name) => format!(
-            "it stays in the replica set {name}; join its other servers next, with the tag never_primary or no_sync where they have no priority or no vote"
+            "it stays in the replica set {name}; join its other servers next, with the tag \
+             never_primary or no_sync where they have no priority or no vote"
         ),
         None => "it becomes the first member of a replica set".into(),
     };

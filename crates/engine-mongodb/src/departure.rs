@@ -144,7 +144,11 @@ impl Departure for MongoDriver {
                 } else {
                     after.insert(AUTHORIZATION.into(), json!("enabled"));
                 }
-                notes.push("the server is stand-alone, so it has no transactions, change streams or retryable writes; remove `replicaSet` from the connection strings".to_owned());
+                notes.push(
+                    "the server is stand-alone, so it has no transactions, change streams or \
+                     retryable writes; remove `replicaSet` from the connection strings"
+                        .to_owned(),
+                );
             }
         }
         if !after.contains_key(CERTIFICATE) {

@@ -76,7 +76,8 @@ impl Driver for MongoDriver {
     fn login_advice(&self, config: &Config) -> Option<String> {
         let host = config.member(0).database_hosts().next()?;
         Some(format!(
-            "once the member runs, log in as the administrator with `mongosh --host {host} -u {ADMIN} --authenticationDatabase admin`; the password is in {}",
+            "once the member runs, log in as the administrator with `mongosh --host {host} -u \
+             {ADMIN} --authenticationDatabase admin`; the password is in {}",
             own_dir(&MemberDir::new(config)).join(PASSWORD_FILE).display()
         ))
     }

@@ -28,9 +28,13 @@ impl Installation {
     pub fn find(config: &Config) -> Result<Self> {
         Self::in_dir(config.mongodb.bin_dir.as_deref()).map_err(|error| {
             let next = format!(
-                "Install MongoDB 7.0 or later, also on a witness, and name the directory of `mongod` in `[mongodb] bin_dir` or {BIN_VARIABLE}."
+                "Install MongoDB 7.0 or later, also on a witness, and name the directory of \
+                 `mongod` in `[mongodb] bin_dir` or {BIN_VARIABLE}."
             );
-            codes::CONFIG_FILE.error("MongoDB cannot be run", format!("{error:#}")).next(next).into()
+            codes::CONFIG_FILE
+                .error("MongoDB cannot be run", format!("{error:#}"))
+                .next(next)
+                .into()
         })
     }
 

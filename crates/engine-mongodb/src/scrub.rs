@@ -185,7 +185,11 @@ mod tests {
 
     #[test]
     fn only_an_error_of_wiredtiger_names_a_block() {
-        let attr = r#""attr":{"message":{"msg":"__wti_block_read_off:279:d/collection-7-15.wt: potential hardware corruption, read checksum error for 8192B block at offset 4096: calculated block checksum of 0x1 doesn't match"}}"#;
+        let attr = concat!(
+            r#""attr":{"message":{"msg":"__wti_block_read_off:279:d/collection-7-15.wt: "#,
+            "potential hardware corruption, read checksum error for 8192B block at offset 4096: ",
+            r#"calculated block checksum of 0x1 doesn't match"}}"#
+        );
         let error = format!(r#"{{"s":"E",  "c":"WT",  "msg":"WiredTiger error message",{attr}}}"#);
         assert!(reports_damage(&error));
         assert_eq!(block_in(&error), Some(Damage::new("d/collection-7-15.wt", Some(4096))));

@@ -60,7 +60,8 @@ pub fn check_parameter(name: &str, value: &str) -> Result<(), String> {
     };
     if !name.contains('.') || !name.split('.').all(is_word) {
         return Err(format!(
-            "`{name}` is not a path in MongoDB's configuration file, such as `net.maxIncomingConnections` or `setParameter.cursorTimeoutMillis`"
+            "`{name}` is not a path in MongoDB's configuration file, such as \
+             `net.maxIncomingConnections` or `setParameter.cursorTimeoutMillis`"
         ));
     }
     if let Some(why) = why_managed(name) {

@@ -209,7 +209,8 @@ impl MongoJob {
                 return Ok(Outcome::default());
             }
             let dir = self.server.save_before_clone().await.with_context(|| format!(
-                "{me} is too stale to replicate, and keeps its data until `sempre reinit {me}`, because what only it may have could not be saved"
+                "{me} is too stale to replicate, and keeps its data until `sempre reinit {me}`, \
+                 because what only it may have could not be saved"
             ))?;
             saved.extend(
                 dir.map(|dir| format!("; what only it may have had is in {}", dir.display())),

@@ -30,7 +30,8 @@ impl MysqlJob {
         if !filters.is_empty() {
             tracing::warn!(
                 options = filters.join(", "),
-                "these replication filters are removed; existing replicas lack the filtered data, so empty their data directories before they join"
+                "these replication filters are removed; existing replicas lack the filtered data, \
+                 so empty their data directories before they join"
             );
         }
         let is_off = |value: &String| ["0", "off", "false"].contains(&&*value.to_ascii_lowercase());
@@ -52,7 +53,9 @@ impl MysqlJob {
         instance.stop_unmanaged().await?;
         if let Some(file) = instance.left_before_others(&options)? {
             bail!(
-                "the server was not the last to leave its Galera cluster, so others may have newer commits: stop all nodes, and adopt the one that stopped last. If this one has all commits, write `safe_to_bootstrap: 1` into {}",
+                "the server was not the last to leave its Galera cluster, so others may have newer \
+                 commits: stop all nodes, and adopt the one that stopped last. If this one has all \
+                 commits, write `safe_to_bootstrap: 1` into {}",
                 file.display()
             );
         }
@@ -140,7 +143,8 @@ impl MysqlJob {
             let why = match instance.wait_for_replica(&options).await {
                 Ok(history) => self.incompatibility(&history, upstream).await,
                 Err(error) => Some(format!(
-                    "a server runs there (process {pid}), and it could not be confirmed to have applied its relay log ({error}); stop it after it has done so"
+                    "a server runs there (process {pid}), and it could not be confirmed to have \
+                     applied its relay log ({error}); stop it after it has done so"
                 )),
             };
             if let Some(why) = why {

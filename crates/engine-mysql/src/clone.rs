@@ -100,7 +100,8 @@ impl MysqlJob {
         ensure!(
             self.upstream(from)?.unmanaged.is_none()
                 || self.server.instance.flavour() == Flavour::Mysql,
-            "an unmanaged MariaDB server cannot be cloned; if no other member replicates from it, create this cluster again from a new backup"
+            "an unmanaged MariaDB server cannot be cloned; if no other member replicates from it, \
+             create this cluster again from a new backup"
         );
         self.refuse_other_series(from).await?;
         self.refuse_incomplete_clone(from).await?;

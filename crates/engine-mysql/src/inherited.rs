@@ -55,14 +55,16 @@ pub fn of_server(flavour: Flavour, options: &Options, data_dir: &Path) -> Inheri
     let ca = path("ssl_ca").or(is_generated.then(|| data_dir.join("ca.pem")));
     match (unsupported, ca.as_deref().map(read_ca)) {
         (Some(name), _) => warn(&format!(
-            "clients with a certificate can no longer log in, because `{name}` is not kept; `client_ca_file` in the config file admits all certificates of a CA"
+            "clients with a certificate can no longer log in, because `{name}` is not kept; \
+             `client_ca_file` in the config file admits all certificates of a CA"
         )),
         (None, Some(Err(why))) => {
             warn(&format!("clients with a certificate can no longer log in: {why:#}"))
         }
         (None, Some(Ok(pem))) => {
             warn(
-                "client certificates stay valid on this member's database port; other members need `client_ca_file`, and routed ports do not accept them",
+                "client certificates stay valid on this member's database port; other members need \
+                 `client_ca_file`, and routed ports do not accept them",
             );
             inherited.client_ca = Some(pem);
         }

@@ -64,7 +64,10 @@ pub fn names<'a>(tables: impl IntoIterator<Item = &'a Table>) -> String {
 pub fn clone_obstacle(uncloned: &[Table]) -> Option<String> {
     let names = names(uncloned.iter().filter(|table| !table.is_volatile()));
     (!names.is_empty()).then(|| {
-        format!("MySQL clones only InnoDB tables, so the copy would lack the rows of {names}; run `ALTER TABLE ... ENGINE = InnoDB` on the primary")
+        format!(
+            "MySQL clones only InnoDB tables, so the copy would lack the rows of {names}; run \
+             `ALTER TABLE ... ENGINE = InnoDB` on the primary"
+        )
     })
 }
 

@@ -196,7 +196,10 @@ impl InnodbScrubber {
             }
             // The views of InnoDB's tables would open them, and a damaged page aborts MySQL.
             Flavour::Mysql => format!(
-                "SELECT SUBSTRING_INDEX(NAME, '/', 1) AS db, SUBSTRING_INDEX(SUBSTRING(NAME, LOCATE('/', NAME) + 1), '#p#', 1) AS name FROM information_schema.INNODB_TABLESPACES_BRIEF WHERE SPACE_TYPE = 'Single' AND PATH IN ({}, {})",
+                "SELECT SUBSTRING_INDEX(NAME, '/', 1) AS db, SUBSTRING_INDEX(SUBSTRING(NAME, \
+                 LOCATE('/', NAME) + 1), '#p#', 1) AS name FROM \
+                 information_schema.INNODB_TABLESPACES_BRIEF WHERE SPACE_TYPE = 'Single' AND PATH \
+                 IN ({}, {})",
                 quoted(file),
                 quoted(&format!("./{file}"))
             ),

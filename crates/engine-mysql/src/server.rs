@@ -150,7 +150,9 @@ impl MysqlServer {
                 let ((major, minor), (older, of)) = (data, programs);
                 let engine = record.engine().name();
                 let why = format!(
-                    "it was written by {engine} {major}.{minor}, and the installed version {older}.{of} may damage it; install {major}.{minor} or later, or point `bin_dir` to such a version"
+                    "it was written by {engine} {major}.{minor}, and the installed version \
+                     {older}.{of} may damage it; install {major}.{minor} or later, or point \
+                     `bin_dir` to such a version"
                 );
                 return (unusable(why, codes::WRONG_VERSION), None, None);
             }

@@ -12,7 +12,8 @@ pub const MYSQL_ADVICE: [Advice; 4] = [
     Advice {
         set: &[("binlog_transaction_compression", "OFF")],
         when: None,
-        what: "sempre compresses the transactions in the binary log; a reader that does not support this, such as a change data capture tool, skips their rows without an error",
+        what: "sempre compresses the transactions in the binary log; a reader that does not support \
+             this, such as a change data capture tool, skips their rows without an error",
     },
     Advice {
         set: &[("performance_schema", "ON")],
@@ -27,7 +28,9 @@ pub const MYSQL_ADVICE: [Advice; 4] = [
     Advice {
         set: &[("binlog_transaction_compression", "ON")],
         when: Some("OFF"),
-        what: "standbys acknowledge large transactions sooner if the binary log is compressed; turn that on only if every reader of the log supports it, because others skip rows without an error",
+        what: "standbys acknowledge large transactions sooner if the binary log is compressed; turn \
+             that on only if every reader of the log supports it, because others skip rows without \
+             an error",
     },
 ];
 
@@ -54,7 +57,8 @@ pub const MARIADB_ADVICE: [Advice; 4] = [
             ("tcp_keepalive_probes", "10"),
         ],
         when: Some("0"),
-        what: "the sessions of an unreachable client or router keep their locks until the system's keepalives end them, usually after two hours",
+        what: "the sessions of an unreachable client or router keep their locks until the system's \
+             keepalives end them, usually after two hours",
     },
 ];
 
@@ -112,7 +116,8 @@ async fn plan_for_server(flavour: Flavour, cluster: &NewCluster<'_>) -> Result<S
 }
 
 fn new_log_warning(readers: &[String]) -> String {
-    let text = "a new binary log begins at the same GTID; a reader that is behind, or that resumes by file name, gets error 1236, so let all readers catch up first";
+    let text = "a new binary log begins at the same GTID; a reader that is behind, or that resumes by \
+         file name, gets error 1236, so let all readers catch up first";
     match readers.is_empty() {
         true => text.to_owned(),
         false => format!("{text}; connected now: {}", readers.join(", ")),

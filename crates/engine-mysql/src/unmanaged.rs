@@ -26,7 +26,8 @@ const LOGIN_TIMEOUT: Duration = Duration::from_secs(10);
 /// The size of the reads from standard input.
 const CHUNK_BYTES: usize = 1 << 20;
 /// How to pass the first copy of a MariaDB source.
-const PIPE: &str = "Pipe a new backup of the source into this command: `ssh HOST mariadb-backup --backup --stream=mbstream | sempre init ...`.";
+const PIPE: &str = "Pipe a new backup of the source into this command: `ssh HOST mariadb-backup --backup \
+     --stream=mbstream | sempre init ...`.";
 
 /// A login to the source.
 #[derive(Debug, PartialEq, Eq)]

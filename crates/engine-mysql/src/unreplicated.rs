@@ -8,7 +8,8 @@ use sempre_mysql::{Flavour, Installation, Table};
 
 const CONVERT: &str = "run `ALTER TABLE ... ENGINE = InnoDB`";
 /// Each member converts the rows that it has.
-const CONVERT_IN_GROUP: &str = "run `ALTER TABLE ... ENGINE = InnoDB`, then `sempre compare`, and `sempre reinit MEMBER` for each member that differs";
+const CONVERT_IN_GROUP: &str = "run `ALTER TABLE ... ENGINE = InnoDB`, then `sempre compare`, and `sempre reinit MEMBER` for \
+     each member that differs";
 const REINIT: &str = "run `sempre reinit MEMBER` for each member that lacks the rows";
 
 impl MysqlServer {

@@ -162,7 +162,8 @@ impl SqlAuditor {
         let mut found = Vec::from_iter(self.member.growth_warning.borrow().clone());
         found.extend(catalog::warnings(&self.member));
         found.extend(self.table_warnings());
-        let advice = "repeat the change of an account, a table, a view or a stored program on the primary; change any other object, and those in `mysql` and `sys`, on each SQL node";
+        let advice = "repeat the change of an account, a table, a view or a stored program on the primary; \
+             change any other object, and those in `mysql` and `sys`, on each SQL node";
         for (other, (_, names)) in self.lacking.iter().filter(|(_, (_, names))| !names.is_empty()) {
             found.push(Condition::NdbObjectsDiffer.of_part(other, me).warning(
                 format!(

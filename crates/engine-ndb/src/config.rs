@@ -178,7 +178,9 @@ pub fn check_heartbeat(others: &[&Parameters], new: &Parameters) -> Result<(), S
     let mut known = others.iter().map(|it| size(it, HEARTBEAT)).filter(|from| to.min(*from) > 0);
     known.find(is_far).map_or(Ok(()), |from| {
         Err(format!(
-            "a data node with `ndbd.HeartbeatIntervalDbDb` = {to} and one with {from} could declare each other dead; set a value from {} to {}, run `sempre restart --rolling`, and repeat that",
+            "a data node with `ndbd.HeartbeatIntervalDbDb` = {to} and one with {from} could \
+             declare each other dead; set a value from {} to {}, run `sempre restart --rolling`, \
+             and repeat that",
             from.div_ceil(HEARTBEAT_RATIO_MAX),
             from.saturating_mul(HEARTBEAT_RATIO_MAX)
         ))
@@ -206,7 +208,8 @@ pub fn check_memory(parameters: &Parameters, machine_bytes: u64) -> Result<(), S
     match needed <= machine_bytes {
         true => Ok(()),
         false => Err(format!(
-            "a data node and an SQL node need {} of memory, and the machine has {}; add memory, or lower the parameter `ndbd.DataMemory` ({})",
+            "a data node and an SQL node need {} of memory, and the machine has {}; add memory, or \
+             lower the parameter `ndbd.DataMemory` ({})",
             show_bytes(needed),
             show_bytes(machine_bytes),
             show_bytes(data_memory_bytes(parameters))

@@ -112,7 +112,8 @@ pub async fn list_grants(session: &mut Session) -> Result<Vec<(String, String)>>
         let created = session.query(&format!("SHOW CREATE USER {name}")).await?;
         grants.extend(created.value().split_once(" DEFAULT ROLE ").map(|(_, roles)| roles.into()));
         let login = format!(
-            "SELECT CRC32(CONCAT_WS(_binary ' ', plugin, authentication_string, password_expired, account_locked)) FROM mysql.user WHERE User = {} AND Host = {}",
+            "SELECT CRC32(CONCAT_WS(_binary ' ', plugin, authentication_string, password_expired, \
+             account_locked)) FROM mysql.user WHERE User = {} AND Host = {}",
             quoted(&user),
             quoted(&host)
         );
@@ -124,7 +125,8 @@ pub async fn list_grants(session: &mut Session) -> Result<Vec<(String, String)>>
 }
 
 /// Selects the accounts that NDB distributes.
-const IS_STORED: &str = "EXISTS (SELECT 1 FROM mysql.global_grants g WHERE g.USER = u.User AND g.HOST = u.Host AND PRIV = 'NDB_STORED_USER')";
+const IS_STORED: &str = "EXISTS (SELECT 1 FROM mysql.global_grants g WHERE g.USER = u.User AND g.HOST = u.Host AND \
+     PRIV = 'NDB_STORED_USER')";
 
 /// Leaves all accounts to the catalog. NDB would put its own copy back when an SQL node starts.
 pub async fn unshare_accounts(session: &mut Session) -> Result<()> {

@@ -38,7 +38,10 @@ pub static NDB: NdbDriver = NdbDriver;
 pub struct NdbDriver;
 
 pub fn bad_parameter(what: &str, why: String) -> ActionError {
-    codes::BAD_PARAMETER.error(what, why).next("Check the name and the value. A parameter of the data nodes has a name such as `ndbd.DataMemory`.")
+    codes::BAD_PARAMETER.error(what, why).next(
+        "Check the name and the value. A parameter of the data nodes has a name such as \
+         `ndbd.DataMemory`.",
+    )
 }
 
 /// The cause for which a configuration was not read. The later errors are its consequences.

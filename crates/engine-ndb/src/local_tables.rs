@@ -8,7 +8,9 @@ use anyhow::Result;
 use sempre_model::unreplicated::Unreplicated;
 
 /// MySQL refuses to change the engine of a table at either end of a foreign key.
-pub const CONVERT: &str = "drop their foreign keys, run `ALTER TABLE ... ENGINE = NDB` for each, and add the keys again; \"Converting tables\" in the manual's page on NDB Cluster has a query that writes these statements";
+pub const CONVERT: &str = "drop their foreign keys, run `ALTER TABLE ... ENGINE = NDB` for each, and add the keys again; \
+     \"Converting tables\" in the manual's page on NDB Cluster has a query that writes these \
+     statements";
 
 /// See [`sempre_engine::Instance::unreplicated`]. Even an empty table counts, because the other SQL
 /// nodes lack its definition.

@@ -75,7 +75,9 @@ impl Departure for PostgresDriver {
         let versions = major_of_unit(&unit).zip(major(config)).filter(|(own, data)| own != data);
         let objection = versions.map(|(own, data)| {
             format!(
-                "{unit} runs PostgreSQL {own}, and the data have version {data}. Create a packaged server of that version on the same port, such as with `pg_createcluster {data} main --port {}`",
+                "{unit} runs PostgreSQL {own}, and the data have version {data}. Create a packaged \
+                 server of that version on the same port, such as with `pg_createcluster {data} \
+                 main --port {}`",
                 config.ports.database
             )
         });
@@ -142,7 +144,12 @@ impl Departure for PostgresDriver {
         }
         let step = match request.is_copy {
             true => {
-                notes.push("the copy is read-only until `SELECT pg_promote()`. It neither archives nor runs subscriptions. After a promotion, run `DROP OWNED BY` and `DROP ROLE` for the roles sempre and sempre_replication".to_owned());
+                notes.push(
+                    "the copy is read-only until `SELECT pg_promote()`. It neither archives nor \
+                     runs subscriptions. After a promotion, run `DROP OWNED BY` and `DROP ROLE` \
+                     for the roles sempre and sempre_replication"
+                        .to_owned(),
+                );
                 "drop the replication slots of sempre, and keep the server in recovery"
             }
             false => {

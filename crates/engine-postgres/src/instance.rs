@@ -82,7 +82,8 @@ impl Instance for PostgresServer {
     async fn shutdown_stalls(&self) {
         let ArchiveBacklog { first, files, .. } = self.archiver_holds_up_shutdown().await;
         let text = format!(
-            "stopped without waiting for the archiver; {files} WAL file(s) from {first} on were not archived. If your own archive lacks them, take a new base backup for it"
+            "stopped without waiting for the archiver; {files} WAL file(s) from {first} on were \
+             not archived. If your own archive lacks them, take a new base backup for it"
         );
         self.report_repair("archiver", &text);
     }

@@ -168,7 +168,8 @@ impl PostgresServer {
                 let identifier = control.system_identifier;
                 if cluster.is_some_and(|known| known != identifier) {
                     let why = format!(
-                        "the data directory {} belongs to another cluster: its system identifier is {identifier}, and this cluster's is {}; it is left untouched",
+                        "the data directory {} belongs to another cluster: its system identifier \
+                         is {identifier}, and this cluster's is {}; it is left untouched",
                         self.instance.layout.data_dir.display(),
                         cluster.unwrap_or_default(),
                     );

@@ -22,7 +22,8 @@ pub const ADVICE: [Advice; 3] = [
             ("tcp_keepalives_count", "10"),
         ],
         when: Some("0"),
-        what: "the idle sessions of an unreachable client or router keep their locks until the system's keepalives end them, usually after two hours",
+        what: "the idle sessions of an unreachable client or router keep their locks until the \
+             system's keepalives end them, usually after two hours",
     },
     Advice {
         set: &[("summarize_wal", "on")],
@@ -32,7 +33,8 @@ pub const ADVICE: [Advice; 3] = [
     Advice {
         set: &[("recovery_init_sync_method", "syncfs")],
         when: Some("fsync"),
-        what: "crash recovery first syncs each file, which is slow with thousands of tables; from Linux 5.8 on, one call can do that safely",
+        what: "crash recovery first syncs each file, which is slow with thousands of tables; from \
+             Linux 5.8 on, one call can do that safely",
     },
 ];
 

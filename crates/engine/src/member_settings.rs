@@ -23,7 +23,11 @@ pub fn check(
     if driver.engine().default_topology().shares_data()
         && (tags.spare || tags.no_sync || tags.replicate_from.is_some())
     {
-        return Err("`spare`, `no_sync`, `replicate_from`: each data member of an NDB Cluster holds a synchronous copy; remove the tag".into());
+        return Err(
+            "`spare`, `no_sync`, `replicate_from`: each data member of an NDB Cluster holds a \
+             synchronous copy; remove the tag"
+                .into(),
+        );
     }
     let mut all = Parameters::new();
     for (name, value) in table {

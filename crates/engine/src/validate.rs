@@ -43,7 +43,8 @@ fn unsupported_settings(driver: OptionalDriver, policy: &Policy) -> impl Iterato
         (!engine.synchronous_archive && policy.archive_in_sync_set)
             .then(|| format!("`archive_in_sync_set`: a {name} commit cannot wait for a repository")),
         (!engine.synchronous_archive && policy.recover_from_backup).then(|| {
-            format!("`recover_from_backup`: a {name} repository may lack acknowledged commits, so only `sempre restore --in-place --to-latest` recovers from it")
+            format!("`recover_from_backup`: a {name} repository may lack acknowledged commits, so only \
+                 `sempre restore --in-place --to-latest` recovers from it")
         }),
     ]
     .into_iter()

@@ -43,7 +43,9 @@ fn find(index: &Index, snapshot: &Snapshot, path: &Path) -> Result<Option<Entry>
 
 /// The entry at a path other than the root.
 pub(crate) fn expect(index: &Index, snapshot: &Snapshot, path: &Path) -> Result<Entry> {
-    find(index, snapshot, path)?.ok_or_else(|| refused(path, &format!("is not in snapshot {}; `sempre backup files versions SET PATH` shows which have it", &snapshot.id[..8])))
+    let advice = "`sempre backup files versions SET PATH` shows which have it";
+    let missing = || refused(path, &format!("is not in snapshot {}; {advice}", &snapshot.id[..8]));
+    find(index, snapshot, path)?.ok_or_else(missing)
 }
 
 fn describe(path: PathBuf, entry: &Entry) -> SnapshotEntry {

@@ -31,7 +31,9 @@ pub enum Error {
     },
     /// Some source files could not be read.
     #[error(
-        "{count} files or directories could not be read, and no snapshot was published: {}{}. If access was denied, grant it to the system user that runs sempre, list the path as `[[files]]` in the config file, or exclude them",
+        "{count} files or directories could not be read, and no snapshot was published: {}{}. If \
+         access was denied, grant it to the system user that runs sempre, list the path as \
+         `[[files]]` in the config file, or exclude them",
         .first.join("; "),
         if *.count > .first.len() { "; ..." } else { "" }
     )]
@@ -42,7 +44,9 @@ pub enum Error {
         first: Vec<String>,
     },
     /// No such snapshot.
-    #[error("there is no snapshot {wanted}{}", if .there.is_empty() { "; the file set has no snapshots".to_owned() } else { format!("; available snapshots: {}", .there.join(", ")) })]
+    #[error("there is no snapshot {wanted}{}",
+        if .there.is_empty() { "; the file set has no snapshots".to_owned() }
+        else { format!("; available snapshots: {}", .there.join(", ")) })]
     NoSnapshot {
         /// The requested snapshot.
         wanted: String,

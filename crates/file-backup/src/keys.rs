@@ -176,7 +176,8 @@ impl<'a> Keys<'a> {
     pub(crate) fn adopt(self, master: &MasterKey) -> Result<()> {
         let refuse = |old: &str| {
             Err(Error::Refused(format!(
-                "the file backups in {} have another master key, because the original's were deleted and begun again. Create a new copy; the old one {old}",
+                "the file backups in {} have another master key, because the original's were \
+                 deleted and begun again. Create a new copy; the old one {old}",
                 self.files.location()
             )))
         };

@@ -199,7 +199,12 @@ impl Snapshots {
     /// The last snapshot of a set that began no later than a time.
     pub fn as_of(&self, set: &str, unix_ms: u64) -> Result<&Snapshot> {
         let found = self.of(set).rfind(|snapshot| snapshot.at_unix_ms <= unix_ms);
-        let found = found.ok_or_else(|| Error::Refused(format!("file set {set} has no snapshot at or before that time; `sempre backup list` shows them")))?;
+        let found = found.ok_or_else(|| {
+            Error::Refused(format!(
+                "file set {set} has no snapshot at or before that time; `sempre backup list` shows \
+             them"
+            ))
+        })?;
         match self
             .unreadable
             .iter()

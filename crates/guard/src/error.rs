@@ -11,7 +11,8 @@ pub const SOCKET_PATH_MAX: usize = 107;
 pub enum GuardError {
     /// The path of the guard's directory is too long.
     #[error(
-        "the guard's socket path {path} has {length} bytes, and a Unix socket may have at most {SOCKET_PATH_MAX}: use a directory with a shorter path"
+        "the guard's socket path {path} has {length} bytes, and a Unix socket may have at most \
+         {SOCKET_PATH_MAX}: use a directory with a shorter path"
     )]
     PathTooLong {
         /// The socket.
@@ -127,7 +128,8 @@ pub enum ServeError {
     Locked(PathBuf),
     /// The socket's path is too long.
     #[error(
-        "the guard's socket path {path} has {length} bytes, and a Unix socket may have at most {SOCKET_PATH_MAX}: use a directory with a shorter path"
+        "the guard's socket path {path} has {length} bytes, and a Unix socket may have at most \
+         {SOCKET_PATH_MAX}: use a directory with a shorter path"
     )]
     PathTooLong {
         /// The socket.
@@ -147,7 +149,8 @@ pub enum ServeError {
     },
     /// The state file is damaged.
     #[error(
-        "{path} is damaged ({reason}): the fenced generation is unknown. Make sure that this member is not meant to be the primary, then delete the file"
+        "{path} is damaged ({reason}): the fenced generation is unknown. Make sure that this \
+         member is not meant to be the primary, then delete the file"
     )]
     DamagedState {
         /// The file.

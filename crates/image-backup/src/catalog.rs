@@ -161,7 +161,8 @@ pub async fn select(
     // The backup with the lost manifest may be the one that is meant.
     if let Some(id) = image.lost_manifests().await?.first().or(catalog.damaged_ids().next()) {
         return Err(Error::Refused(format!(
-            "the manifest of backup {id} of image {name} is damaged or missing. Choose a backup with --backup; `sempre backup list` shows the others"
+            "the manifest of backup {id} of image {name} is damaged or missing. Choose a backup \
+             with --backup; `sempre backup list` shows the others"
         )));
     }
     if catalog.backups.is_empty() {

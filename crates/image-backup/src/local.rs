@@ -47,7 +47,8 @@ struct Version {
 pub(crate) fn open_file(path: &Path) -> Result<File> {
     let failed = |error: io::Error| match error.kind() {
         ErrorKind::PermissionDenied => Error::Refused(format!(
-            "the member's system user cannot read {0}; give it read permission, or list the path in a `[[device]]` table of the member's config file and restart the agent",
+            "the member's system user cannot read {0}; give it read permission, or list the path \
+             in a `[[device]]` table of the member's config file and restart the agent",
             path.display()
         )),
         _ => Error::io("open", path)(error),
@@ -82,7 +83,9 @@ impl Local {
         let mut mounts = mounts::mounts_of(&found)?.into_iter();
         if let Some(mount) = mounts.find(|m| m.is_writable && !frozen.contains(&m.file_system)) {
             return Err(Error::Refused(format!(
-                "{} is mounted read-write at {}; unmount it, or set `freeze = true` or snapshot commands in its `[[device]]` table in the member's config file and restart the agent",
+                "{} is mounted read-write at {}; unmount it, or set `freeze = true` or snapshot \
+                 commands in its `[[device]]` table in the member's config file and restart the \
+                 agent",
                 path.display(),
                 mount.point.display()
             )));

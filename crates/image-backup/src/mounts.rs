@@ -82,7 +82,8 @@ pub(crate) fn mounts_of(image: &Metadata) -> Result<Vec<Mount>> {
         let Some(name) = link.file_name() else { continue };
         if LISTED_TYPES.iter().any(|kind| Path::new("/sys/fs").join(kind).join(name).exists()) {
             return Err(Error::Refused(format!(
-                "/dev/{} is mounted in another mount namespace, such as a container's, or below a directory that is hidden from sempre; unmount it, or back up a snapshot",
+                "/dev/{} is mounted in another mount namespace, such as a container's, or below a \
+                 directory that is hidden from sempre; unmount it, or back up a snapshot",
                 name.display()
             )));
         }

@@ -275,7 +275,9 @@ impl Skeleton<'_> {
         make().map_err(|source: io::Error| match source.raw_os_error() {
             Some(errno) if errno == rustix::io::Errno::NOTSUP.raw_os_error() => {
                 Error::Refused(format!(
-                    "the file system of {} does not support extended attributes (user.*), which instant restore requires: use another file system, or restore without --instant",
+                    "the file system of {} does not support extended attributes (user.*), which \
+                     instant restore requires: use another file system, or restore without \
+                     --instant",
                     at.display()
                 ))
             }

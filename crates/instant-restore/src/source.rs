@@ -189,7 +189,8 @@ pub(crate) fn blocks_of<'a>(
             ..
         }) => Ok((path, None)),
         _ => Err(Error::Refused(format!(
-            "entry {} of segment {} of the backup does not match the restore state: check that the restore was started from this repository",
+            "entry {} of segment {} of the backup does not match the restore state: check that the \
+             restore was started from this repository",
             record.entry, record.segment
         ))),
     }

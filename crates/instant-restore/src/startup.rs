@@ -99,7 +99,8 @@ fn prepare(source: &Source, target: &Path, options: &Options) -> Result<(State, 
 fn remove_unfinished(target: &Path) -> Result<()> {
     if interlock::is_open(target)? {
         return Err(Error::Refused(format!(
-            "{} contains a complete database, not an unfinished restore; nothing was removed. To restore into this directory, empty it first",
+            "{} contains a complete database, not an unfinished restore; nothing was removed. To \
+             restore into this directory, empty it first",
             target.display()
         )));
     }

@@ -404,7 +404,9 @@ impl Config {
             let shown = rule.folder.display();
             if rule.window_days.is_some() && self.kind != MemberKind::Witness {
                 return Err(format!(
-                    "`[[repository]]` {shown}: `window_days` cannot be enforced on a data member, because a database superuser can run programs on its machine; serve the directory on a witness"
+                    "`[[repository]]` {shown}: `window_days` cannot be enforced on a data member, \
+                     because a database superuser can run programs on its machine; serve the \
+                     directory on a witness"
                 ));
             }
             let overlap =
@@ -436,7 +438,8 @@ impl Config {
         }
         if tags.is_delayed() && (tags.clone_from || tags.spare) {
             return Err(
-                "`replay_delay_ms` cannot be combined with `clone_from` or `spare`, because a delayed standby has old data; remove one of the tags"
+                "`replay_delay_ms` cannot be combined with `clone_from` or `spare`, because a \
+                 delayed standby has old data; remove one of the tags"
                     .into(),
             );
         }

@@ -56,13 +56,17 @@ codes! {
     7 INTERNAL 500 "Internal error"
         "Check the member's log for the cause. If it shows none, report a bug and include the log."
     8 CLEAR_TEXT 403 "HTTPS required"
-        "Use https:// on the same port, and trust the cluster's CA (`tls/ca.pem` in a member directory). If the token was sent unencrypted over a shared network, treat it as compromised."
+        "Use https:// on the same port, and trust the cluster's CA (`tls/ca.pem` in a member \
+         directory). If the token was sent unencrypted over a shared network, treat it as \
+         compromised."
     9 FORBIDDEN 403 "Permission denied"
         "Ask an admin to do it, or for a token with the role that the message names."
     10 NOT_INITIALISED 503 "Cluster not initialized"
-        "Run `sempre init` on the first member and `sempre join TOKEN` on the others. If that is done, wait until `sempre status` shows a primary."
+        "Run `sempre init` on the first member and `sempre join TOKEN` on the others. If that is \
+         done, wait until `sempre status` shows a primary."
     11 NO_QUORUM 503 "No quorum"
-        "Restore the members or networks that `sempre status` shows as unreachable. If a majority of the members is permanently lost, run `sempre recover`."
+        "Restore the members or networks that `sempre status` shows as unreachable. If a majority \
+         of the members is permanently lost, run `sempre recover`."
     12 OUT_OF_DATE 409 "Cluster state changed concurrently"
         "Check `sempre status`, and repeat the request if it still applies."
     13 REFUSED 412 "Operation not allowed in the current cluster state"
@@ -74,7 +78,8 @@ codes! {
     22 ALREADY_PRIMARY 412 "Member is already the primary"
         "No action is needed. To move the primary, choose another target."
     23 TARGET_LAGS 412 "Switchover target is not caught up"
-        "Wait until `sempre status` shows the target replicating with little lag, release a lock that the message names, choose another target, or raise `switchover_max_lag_bytes`."
+        "Wait until `sempre status` shows the target replicating with little lag, release a lock \
+         that the message names, choose another target, or raise `switchover_max_lag_bytes`."
     24 BUSY 409 "Another operation is in progress"
         "Wait for the operation in progress to finish, and repeat the request."
     25 NOTHING_TO_CANCEL 404 "Nothing to cancel"
@@ -122,27 +127,32 @@ codes! {
     54 DATABASE_DOES_NOT_START 500 "Database failed to start"
         "Fix the error that the database log reports, then run `sempre restart MEMBER`."
     55 DISK_FULL 500 "Disk full"
-        "Free space on the file system, or enlarge it. Check `sempre status` for an unreachable member, because the primary retains its log for that member."
+        "Free space on the file system, or enlarge it. Check `sempre status` for an unreachable \
+         member, because the primary retains its log for that member."
     56 RECORD_CORRUPT 500 "Cluster state file is corrupt"
         "If a majority of the other members is running, start this member and it repairs itself. Otherwise run `sempre recover`."
     57 CONFIG_FILE 400 "Invalid configuration"
         "Correct the config file setting or the command-line option that the message names."
     58 OLDER_MEMBER 409 "A member runs a release before 0.4.0"
-        "Reinstall the previous release on this machine. Then upgrade every member to 0.4.0 first, or stop all agents once. See docs/guides/maintenance.md."
+        "Reinstall the previous release on this machine. Then upgrade every member to 0.4.0 first, \
+         or stop all agents once. See docs/guides/maintenance.md."
     60 UNREACHABLE 503 "No member is reachable"
         "Check that the agent is running on the members (`systemctl status sempre`) and that their addresses are correct."
     61 BAD_ANSWER 502 "Invalid response from a member"
         "Check the address, and check that this binary and the members run compatible versions."
     70 UNKNOWN_REPOSITORY 404 "Unknown backup repository"
-        "List the repositories with `sempre backup list`, and select one with `--repository NAME`. `sempre backup init NAME --dir PATH` creates one."
+        "List the repositories with `sempre backup list`, and select one with `--repository NAME`. \
+         `sempre backup init NAME --dir PATH` creates one."
     71 REPOSITORY 500 "Backup repository error"
-        "Check that the directory or bucket exists and that this member's user can write to it. `sempre backup verify` checks the stored objects."
+        "Check that the directory or bucket exists and that this member's user can write to it. \
+         `sempre backup verify` checks the stored objects."
     72 NOT_RESTORED 500 "Restore failed"
         "Fix the cause and repeat the restore; `sempre backup list` shows what can be restored. Do not use a partly restored directory."
     73 NOT_BACKED_UP 500 "Backup failed"
         "Fix the cause and run the backup again. Data that is already stored is not copied twice."
     74 WAL_DISK 500 "WAL directory cannot be used"
-        "Mount the WAL disk, or point the link at a directory that this user can write to and no server uses. Without the link, WAL is restored into the target directory."
+        "Mount the WAL disk, or point the link at a directory that this user can write to and no \
+         server uses. Without the link, WAL is restored into the target directory."
     80 ENGINE_CANNOT 501 "Not supported by this database engine"
         "See docs/engines/README.md for the features of each engine and for alternatives."
     85 BAD_PREFERENCE 400 "Invalid preferred zone or member"
@@ -154,7 +164,8 @@ codes! {
     97 PLAN_CONFLICT 409 "Recovery plan conflicts with an earlier run"
         "`sempre plan report FILE` shows the earlier run."
     110 MEMBER_REMOVED 409 "Member was removed"
-        "Disable the service on this machine. To add the machine again, move its member directory and its data directory away, and run `sempre join TOKEN`."
+        "Disable the service on this machine. To add the machine again, move its member directory \
+         and its data directory away, and run `sempre join TOKEN`."
     111 DUPLICATE_MEMBER 409 "Another machine is this member"
         "Disable the service on this machine. To move the member here, stop it on the other machine, and copy its directories again."
     115 DATA_WENT_BACK 409 "The data went backwards"

@@ -321,7 +321,8 @@ impl ClusterState {
             NdbChange::SetDown(true) if !self.ndb.is_down => {
                 (self.ndb.is_down, self.ndb.last_down_unix_ms) = (true, Some(at));
                 format!(
-                    "all data nodes have stopped; unless they were shut down, the commits after the last checkpoint (one every {} ms) are lost",
+                    "all data nodes have stopped; unless they were shut down, the commits after \
+                     the last checkpoint (one every {} ms) are lost",
                     checkpoint_interval_ms(&self.parameters)
                 )
             }

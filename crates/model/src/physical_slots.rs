@@ -19,7 +19,8 @@ impl Policy {
         let problem = names.iter().enumerate().find_map(|(index, name)| {
             if name.len() > NAME_MAX || !name.chars().all(is_allowed) {
                 Some(format!(
-                    "`{name}` is not a slot name; use at most {NAME_MAX} lower-case letters, digits and underscores, and separate names with commas"
+                    "`{name}` is not a slot name; use at most {NAME_MAX} lower-case letters, \
+                     digits and underscores, and separate names with commas"
                 ))
             } else if name.starts_with("sempre_") {
                 Some("names that begin with `sempre_` are reserved for members".to_owned())

@@ -89,7 +89,9 @@ impl Policy {
             (
                 self.lease_ttl_ms >= 4 * self.heartbeat_ms + self.lease_margin_ms,
                 format!(
-                    "lease_ttl_ms ({}) must be at least four heartbeats plus the margin (4 x heartbeat_ms + lease_margin_ms = {}); otherwise a few lost renewals stop the primary",
+                    "lease_ttl_ms ({}) must be at least four heartbeats plus the margin (4 x \
+                     heartbeat_ms + lease_margin_ms = {}); otherwise a few lost renewals stop the \
+                     primary",
                     self.lease_ttl_ms,
                     4 * self.heartbeat_ms + self.lease_margin_ms
                 ),
@@ -106,9 +108,11 @@ impl Policy {
             ),
             (self.election_max_ms <= 60_000, "election_max_ms must be at most 60000 (1 minute)".into()),
             (self.clock_drift_ppm <= 100_000, "clock_drift_ppm must be at most 100000 (10 %)".into()),
-            (self.agent_restart_ms <= 3_600_000, "agent_restart_ms must be at most 3600000 (1 hour); use maintenance mode for longer work".into()),
+            (self.agent_restart_ms <= 3_600_000, "agent_restart_ms must be at most 3600000 (1 hour); use maintenance mode for \
+                 longer work".into()),
             (self.archive_flush_interval_ms <= 60_000, "archive_flush_interval_ms must be at most 60000 (1 minute)".into()),
-            (self.failback_after_ms == 0 || self.failback_after_ms >= 1_000, "failback_after_ms must be 0 (no failback) or at least 1000 (1 second)".into()),
+            (self.failback_after_ms == 0 || self.failback_after_ms >= 1_000,
+                "failback_after_ms must be 0 (no failback) or at least 1000 (1 second)".into()),
             (
                 self.failback_after_ms == 0 || !self.preferred_zone.is_empty() || !self.preferred_member.is_empty(),
                 "failback_after_ms requires preferred_zone or preferred_member; otherwise the primary has no place to return to".into(),

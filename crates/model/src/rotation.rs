@@ -220,7 +220,8 @@ impl ClusterState {
                 if rotation.is_led_elsewhere() =>
             {
                 Err(refused(
-                    "the other site began this rotation, so confirm or cancel it there; if that site is gone, run `sempre site remove` first",
+                    "the other site began this rotation, so confirm or cancel it there; if that \
+                     site is gone, run `sempre site remove` first",
                 ))
             }
             (RotationChange::Proceed, Some(rotation)) => {

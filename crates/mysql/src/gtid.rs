@@ -154,13 +154,17 @@ impl History {
         if !self.other_domains.is_empty() {
             let other_domains = self.other_domains();
             return Err(Error::InvalidState(format!(
-                "the server has transactions in another GTID domain ({other_domains}), but sempre supports only domain {DOMAIN}; run `RESET MASTER` on it to clear the GTID state (its replicas must then be cloned again)"
+                "the server has transactions in another GTID domain ({other_domains}), but sempre \
+                 supports only domain {DOMAIN}; run `RESET MASTER` on it to clear the GTID state \
+                 (its replicas must then be cloned again)"
             )));
         }
         let highest = self.ends.keys().max().copied().unwrap_or_default();
         if highest >= STANDBY_IDS {
             return Err(Error::InvalidState(format!(
-                "the server has transactions with server id {highest}, but a primary's id must be below {STANDBY_IDS}; run `RESET MASTER` on it to clear the GTID state (its replicas must then be cloned again)"
+                "the server has transactions with server id {highest}, but a primary's id must be \
+                 below {STANDBY_IDS}; run `RESET MASTER` on it to clear the GTID state (its \
+                 replicas must then be cloned again)"
             )));
         }
         // Later timelines must not reuse a server id.

@@ -10,7 +10,8 @@ pub type Result<T> = std::result::Result<T, Error>;
 pub enum Error {
     /// No installation was found.
     #[error(
-        "no PostgreSQL found (looked in {}): install PostgreSQL 14 to 19, or set its bin directory in SEMPRE_PG_BIN or in the configuration",
+        "no PostgreSQL found (looked in {}): install PostgreSQL 14 to 19, or set its bin directory \
+         in SEMPRE_PG_BIN or in the configuration",
         .looked.iter().map(|p| p.display().to_string()).collect::<Vec<_>>().join(", ")
     )]
     NoInstallation {

@@ -38,7 +38,9 @@ pub(crate) fn lost_state(what: &str) -> Failure {
 pub(crate) fn hidden_address(user: &[u8], address: IpAddr) -> Failure {
     let user = String::from_utf8_lossy(user);
     let message = format!(
-        "Access denied for user '{user}'@'{address}': the server does not accept client addresses from this router (proxy_protocol_networks), and the account for the router's address does not match the client's"
+        "Access denied for user '{user}'@'{address}': the server does not accept client addresses \
+         from this router (proxy_protocol_networks), and the account for the router's address does \
+         not match the client's"
     );
     Failure::new(code::ACCESS_DENIED, b"28000", message)
 }
@@ -46,7 +48,8 @@ pub(crate) fn hidden_address(user: &[u8], address: IpAddr) -> Failure {
 /// Refuses a connection of a parallel dump that cannot reach the server of the others.
 pub(crate) fn dump_server_left_out(member: &MemberId) -> Failure {
     let message = format!(
-        "this program's other connections use {member}, which gets no new clients now. A dump from two servers would be inconsistent. Close those connections and try again."
+        "this program's other connections use {member}, which gets no new clients now. A dump from \
+         two servers would be inconsistent. Close those connections and try again."
     );
     Failure::new(code::SERVER_SHUTDOWN, LINK_FAILURE, message)
 }
@@ -54,7 +57,8 @@ pub(crate) fn dump_server_left_out(member: &MemberId) -> Failure {
 /// Refuses a KILL that may be a driver's attempt to cancel a query on another connection.
 pub(crate) fn ambiguous_kill(id: u32) -> Failure {
     let message = format!(
-        "connection id {id} is ambiguous: it names a connection on this server, and also a busy client that received it from another server. Run the KILL directly on the server."
+        "connection id {id} is ambiguous: it names a connection on this server, and also a busy \
+         client that received it from another server. Run the KILL directly on the server."
     );
     Failure::new(code::NO_SUCH_THREAD, b"HY000", message)
 }
@@ -78,7 +82,8 @@ pub(crate) fn unknown() -> Failure {
     Failure::new(
         code::ERROR_DURING_COMMIT,
         b"08007",
-        "the connection to the server was lost; the statement may or may not have been committed. Check its outcome before you retry it; the session remains open.",
+        "the connection to the server was lost; the statement may or may not have been committed. \
+         Check its outcome before you retry it; the session remains open.",
     )
 }
 
@@ -89,7 +94,9 @@ pub(crate) fn unanswered(cause: &Failure) -> Failure {
         code::ERROR_DURING_COMMIT,
         b"08007",
         format!(
-            "the data nodes did not answer; the statement may or may not have been committed. Check its outcome before you retry it; the session remains open. The server reported: {cause}"
+            "the data nodes did not answer; the statement may or may not have been committed. \
+             Check its outcome before you retry it; the session remains open. The server reported: \
+             {cause}"
         ),
     )
 }
@@ -159,7 +166,8 @@ pub(crate) fn login_not_repeatable(plugin: &[u8]) -> Failure {
 pub(crate) fn needs_encryption(plugin: &[u8]) -> Failure {
     let plugin = String::from_utf8_lossy(plugin);
     let message = format!(
-        "logging in with {plugin} needs an encrypted connection from the router to the server. Enable TLS for the router's server connections."
+        "logging in with {plugin} needs an encrypted connection from the router to the server. \
+         Enable TLS for the router's server connections."
     );
     Failure::new(code::SECURE_TRANSPORT_REQUIRED, b"HY000", message)
 }
@@ -179,7 +187,8 @@ pub(crate) fn shutdown(in_doubt: bool) -> Failure {
     Failure::new(
         code::ERROR_DURING_COMMIT,
         b"08007",
-        "the router is shutting down and the server has not responded; the statement may or may not have been committed. Reconnect and check its outcome before you retry it.",
+        "the router is shutting down and the server has not responded; the statement may or may \
+         not have been committed. Reconnect and check its outcome before you retry it.",
     )
 }
 

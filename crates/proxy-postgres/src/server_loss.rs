@@ -395,7 +395,8 @@ pub(crate) fn unknown(why: &str) -> ErrorResponse {
         sqlstate::TRANSACTION_RESOLUTION_UNKNOWN,
         "the primary was lost, and whether the statement was committed is not known",
         format!("{why}."),
-        "Check whether the statement took effect before you retry it. In an explicit transaction, the router can usually determine the outcome.",
+        "Check whether the statement took effect before you retry it. In an explicit transaction, \
+         the router can usually determine the outcome.",
     )
 }
 

@@ -393,7 +393,8 @@ impl WatchLoop {
                 generation = best.table.generation.0,
                 known_site_epoch = known.site_epoch,
                 known_generation = known.generation.0,
-                "the only primary that answers is older than one that this router has seen, so it gets no clients; if the cluster was created again, restart this router"
+                "the only primary that answers is older than one that this router has seen, so it \
+                 gets no clients; if the cluster was created again, restart this router"
             );
         }
         self.publish();

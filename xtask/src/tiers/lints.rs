@@ -25,6 +25,11 @@ const JAVASCRIPT: &str = r#"
     export NODE_PATH="$SEMPRE_LINTERS/node_modules"
     "$NODE_PATH/.bin/eslint" --config scripts/eslint.config.cjs \
         scripts/*.cjs crates/cli/tests/all/*/*.cjs crates/console/assets/console.js"#;
+/// rustfmt leaves an expression as it is if one of its strings is too long. The row of a table in a
+/// comment cannot be wrapped.
+const LINE_LENGTH: &str = r#"
+    ! grep -rnE --include='*.rs' --exclude-dir=target '^.{141}' crates lab sim xtask |
+        grep -vE '^[^ ]* *//[/!] \|'"#;
 const FUZZ: &str = "--manifest-path crates/wire/fuzz/Cargo.toml";
 
 fn cargo(name: &str, words: &str) -> Unit {
@@ -47,6 +52,7 @@ pub fn all() -> Vec<Unit> {
     vec![
         cargo("format::workspace", "fmt --all --check").tier(Lint),
         cargo("format::fuzz", &format!("fmt --check {FUZZ}")).tier(Lint),
+        script("format::line_length", LINE_LENGTH).tier(Lint),
         script("shell", SHELL).needs(&[&SHELLCHECK]).tier(Lint),
         script("python", PYTHON).needs(&[&LINTERS, &DRIVERS]).tier(Lint),
         script("framework_types", FRAMEWORK_TYPES).needs(&[&LINTERS, &FRAMEWORKS]),

@@ -68,8 +68,8 @@ pub const LINTERS: Need =
     need("script linters", r#"test -e "$SEMPRE_LINTERS/eslint-ready""#, "scripts/linters.sh");
 pub const MDBOOK: Need =
     need("mdBook", "test -x /var/tmp/sempre-mdbook/bin/lychee", "scripts/mdbook.sh");
-pub const SHELLCHECK: Need = need("shellcheck", "shellcheck --version", "scripts/setup.sh --test");
-pub const CARGO_DENY: Need = need("cargo-deny", "cargo deny --version", "scripts/setup.sh --test");
+pub const SHELLCHECK: Need = need("shellcheck", "shellcheck --version", "scripts/setup.sh --lint");
+pub const CARGO_DENY: Need = need("cargo-deny", "cargo deny --version", "scripts/setup.sh --lint");
 pub const COMPILER: Need =
     need("a C++ compiler", "${CXX:-c++} --version", "scripts/setup.sh --full");
 pub const SEAWEEDFS: Need = need("SeaweedFS", r#""$SEMPRE_WEED" version"#, "scripts/seaweedfs.sh");

@@ -168,7 +168,8 @@ impl BackupSupervisor {
         let record = &snapshot.record;
         if let Task::Archive(archive) = &mut task {
             // The failover has fenced the repository, and the first commits wait for the archiver.
-            let is_compared = matches!(&record.phase, Phase::Promoting { fenced, .. } if fenced.iter().any(|f| record.primary.as_ref() == Some(&f.member)))
+            let is_compared = matches!(&record.phase, Phase::Promoting { fenced, .. }
+                if fenced.iter().any(|f| record.primary.as_ref() == Some(&f.member)))
                 && record.waits_for(&archive.location.name)
                 && record.pending_rollback().is_none();
             archive.intact_since = (!is_compared).then(|| record.archive_intact_since().0);

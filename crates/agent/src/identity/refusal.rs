@@ -50,7 +50,8 @@ pub fn refuse_left(dir: &MemberDir) -> Result<(), sempre_api::ActionError> {
         return Ok(());
     }
     let why = "`sempre leave` has taken its database";
-    let next = "If that command was interrupted, repeat it. To use sempre again, move the config file away, and run `sempre setup --dir DIR` with a new directory.";
+    let next = "If that command was interrupted, repeat it. To use sempre again, move the config file \
+         away, and run `sempre setup --dir DIR` with a new directory.";
     let what = format!("the member in {} has left", dir.root().display());
     Err(codes::MEMBER_REMOVED.error(what, why).next(next))
 }
@@ -91,12 +92,17 @@ impl Refusal {
             ),
             Self::Superseded(other) => codes::DATA_WENT_BACK.error(
                 format!("{name} is the only voter that it knows, but {other} has continued the cluster"),
-                format!("{name} went back to a snapshot, the other member was recovered, or a faulty store let both win the tie-breaker; {kept}"),
-            ).next(format!("If clients wrote to both members, save this data. Then run `sempre remove {name}` on {other}, and join this machine again with empty directories. If {other} is lost permanently, run `sempre recover` here.")),
+                format!("{name} went back to a snapshot, the other member was recovered, or a faulty \
+                     store let both win the tie-breaker; {kept}"),
+            ).next(format!("If clients wrote to both members, save this data. Then run `sempre remove {name}` \
+                 on {other}, and join this machine again with empty directories. If {other} is \
+                 lost permanently, run `sempre recover` here.")),
             Self::WentBack(other) => codes::DATA_WENT_BACK.error(
                 format!("{name} went back to a time before {other} joined"),
                 format!("it could become a second primary; {kept}"),
-            ).next(format!("Run `sempre remove {name}` on another member, and join this machine again with empty directories. If the others have no majority, run `sempre recover` on one of them.")),
+            ).next(format!("Run `sempre remove {name}` on another member, and join this machine again with \
+                 empty directories. If the others have no majority, run `sempre recover` on one of \
+                 them.")),
         }
         .into()
     }

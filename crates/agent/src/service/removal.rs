@@ -24,11 +24,13 @@ pub const RETIRE: &str = "removal/retire";
 /// The wait for a scrub of the remaining copy. The client's timeout must not pass meanwhile.
 const SCRUB_TIMEOUT: Duration = Duration::from_secs(10);
 const SCRUB_POLL: Duration = Duration::from_millis(50);
-const LAST_COPY: &str = "Repeat the command when the scrub or the repair has ended, or use --force. A removal leaves the member's files in place, but the cluster can no longer repair a page from them.";
+const LAST_COPY: &str = "Repeat the command when the scrub or the repair has ended, or use --force. A removal leaves \
+     the member's files in place, but the cluster can no longer repair a page from them.";
 const CALL_TIMEOUT: Duration = Duration::from_secs(3);
 /// The wait for the change of the voters. The rest of the retirement is left for the removal.
 const CHANGE_TIMEOUT: Duration = Duration::from_millis(RETIREMENT_MS / 2);
-const KEEP_ONE: &str = "Join another member or a witness first. To keep a single member, stop the other one and then the primary, and run `sempre recover` on the primary.";
+const KEEP_ONE: &str = "Join another member or a witness first. To keep a single member, stop the other one and then \
+     the primary, and run `sempre recover` on the primary.";
 const AGAIN: &str = "Read `sempre status`, and repeat the command.";
 
 /// The reason and the remedy.

@@ -93,7 +93,8 @@ impl Service {
         };
         let warning = proof::prove(&state, &place, location, ask).await.map_err(|why| {
             let next = match why.downcast_ref::<TooSlow>() {
-                Some(TooSlow { lease_s, .. }) => format!("Use a nearer repository, or run `sempre config set lease_ttl_ms={lease_s}s` and try again. A longer lease delays a failover."),
+                Some(TooSlow { lease_s, .. }) => format!("Use a nearer repository, or run `sempre config set lease_ttl_ms={lease_s}s` \
+                     and try again. A longer lease delays a failover."),
                 None => "Use one bucket with conditional writes, or a directory that both members mount from a third machine.".to_owned(),
             };
             codes::REFUSED.error(what, why.to_string()).next(next)

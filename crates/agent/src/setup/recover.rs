@@ -108,7 +108,8 @@ async fn tie_breaker_warning(summary: &StoreSummary, node: NodeId) -> Option<Str
         }
     };
     Some(format!(
-        "{finding}: its later commits are lost, and it is a second primary unless it is off and stays off; the tie-breaker must then be set again"
+        "{finding}: its later commits are lost, and it is a second primary unless it is off and \
+         stays off; the tie-breaker must then be set again"
     ))
 }
 

@@ -148,7 +148,8 @@ impl Claims {
     pub async fn expect_anchor(&self) -> Result<()> {
         ensure!(
             self.has_anchor().await?,
-            "the tie-breaker's objects are missing in {}: mount it; if they were deleted, for example by a lifecycle rule, run `sempre tie-breaker set {}`",
+            "the tie-breaker's objects are missing in {}: mount it; if they were deleted, for \
+             example by a lifecycle rule, run `sempre tie-breaker set {}`",
             self.at,
             self.place.repository
         );

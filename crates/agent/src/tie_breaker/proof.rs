@@ -56,7 +56,8 @@ impl fmt::Display for TooSlow {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(
             f,
-            "a claim takes {} ms in this repository, but the lease leaves {} ms for it, so the primary's database would be killed whenever the standby is lost",
+            "a claim takes {} ms in this repository, but the lease leaves {} ms for it, so the \
+             primary's database would be killed whenever the standby is lost",
             self.claim_ms, self.allowed_ms
         )
     }
@@ -143,7 +144,8 @@ fn judge(state: &ClusterState, at: &StoreAt, results: &[Raced]) -> Result<Option
         let winner = Some(if of_a.0 { a.node } else { b.node });
         ensure!(
             of_a.0 != of_b.0 && of_a.1 == winner && of_b.1 == winner,
-            "a race of the two members did not have exactly one winner: the store ignores the conditions of writes, or the members write to replicas of it"
+            "a race of the two members did not have exactly one winner: the store ignores the \
+             conditions of writes, or the members write to replicas of it"
         );
     }
     let Some(holder) =

@@ -146,7 +146,8 @@ impl TieBreaker {
     pub(super) fn expect_undivided(&self, state: &ClusterState) -> Result<()> {
         ensure!(
             *self.divided.borrow() != state.tie_breaker.place,
-            "the other member does not see what this one writes, so they have different copies of the repository; give them the same one, and run `sempre tie-breaker set REPOSITORY`"
+            "the other member does not see what this one writes, so they have different copies of \
+             the repository; give them the same one, and run `sempre tie-breaker set REPOSITORY`"
         );
         Ok(())
     }

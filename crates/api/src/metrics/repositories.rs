@@ -24,7 +24,8 @@ pub(super) fn write(status: &Status, page: &mut Page) {
     );
     gauge(
         "sempre_archive_lag_bytes",
-        "The log that has not been archived to the repository yet, in bytes. A transaction of MariaDB or MySQL counts as 4096. Absent for MongoDB.",
+        "The log that has not been archived to the repository yet, in bytes. A transaction of \
+         MariaDB or MySQL counts as 4096. Absent for MongoDB.",
         &|it| it.lag_bytes.map(|bytes| bytes as f64),
     );
     gauge(

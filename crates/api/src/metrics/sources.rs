@@ -47,12 +47,14 @@ pub(super) const DATABASE: Family = Family {
     is_member: SourceId::is_database,
     label: None,
     gauges: &[
-        (LastSuccess, "sempre_backup_last_success_timestamp_seconds", "Time of the newest successful base backup, in seconds since the Unix epoch."),
+        (LastSuccess, "sempre_backup_last_success_timestamp_seconds",
+            "Time of the newest successful base backup, in seconds since the Unix epoch."),
         (Running, "sempre_backup_running", "1 if a base backup is running."),
         (LastFailed, "sempre_backup_last_failed", "1 if the last base backup failed."),
         (Alarms, "sempre_backup_alarms", "Backup anomalies that no operator has accepted."),
         (DrillDuration, "sempre_restore_proved_seconds", "Duration of the last restore drill, if it succeeded."),
-        (DrillTime, "sempre_restore_proved_timestamp_seconds", "Time of the last restore drill, if it succeeded, in seconds since the Unix epoch."),
+        (DrillTime, "sempre_restore_proved_timestamp_seconds",
+            "Time of the last restore drill, if it succeeded, in seconds since the Unix epoch."),
     ],
 };
 
@@ -61,7 +63,8 @@ pub(super) const FILES: Family = Family {
     is_member: |id| matches!(id, SourceId::Files(_)),
     label: Some("files"),
     gauges: &[
-        (LastSuccess, "sempre_files_last_success_timestamp_seconds", "Time of the newest successful backup of the file set, in seconds since the Unix epoch."),
+        (LastSuccess, "sempre_files_last_success_timestamp_seconds",
+            "Time of the newest successful backup of the file set, in seconds since the Unix epoch."),
         (Alarms, "sempre_files_alarms", "Number of the file set's anomalies that no operator has accepted."),
         (DrillFailed, "sempre_files_drill_failed", "1 if the last restore drill of the file set failed."),
         (Running, "sempre_files_running", "1 if a backup of the file set is running."),
@@ -74,7 +77,8 @@ pub(super) const IMAGES: Family = Family {
     is_member: |id| matches!(id, SourceId::Image(_)),
     label: Some("image"),
     gauges: &[
-        (LastSuccess, "sempre_image_last_success_timestamp_seconds", "Time of the newest successful backup of the image, in seconds since the Unix epoch."),
+        (LastSuccess, "sempre_image_last_success_timestamp_seconds",
+            "Time of the newest successful backup of the image, in seconds since the Unix epoch."),
         (Running, "sempre_image_running", "1 if a backup of the image is running."),
         (LastFailed, "sempre_image_last_failed", "1 if the last backup of the image failed."),
         (Alarms, "sempre_image_alarms", "Backup anomalies of the image that no operator has accepted."),

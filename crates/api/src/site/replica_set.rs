@@ -7,7 +7,8 @@ use sempre_model::{Member, MemberId, Phase, cluster_state::Switchover, observati
 use std::cmp::Reverse;
 
 /// How a replica set gets a second site.
-pub const HOW_TO_ADD: &str = "Set `zone` in the config file of every member, and add members of the second site with `sempre token` and `sempre join TOKEN`.";
+pub const HOW_TO_ADD: &str = "Set `zone` in the config file of every member, and add members of the second site with \
+     `sempre token` and `sempre join TOKEN`.";
 
 /// The status of two sites: that of the last primary, and this member's or else the first other one.
 pub(super) fn status(view: &LeaderView, unpaired: &SiteStatus) -> Option<SiteStatus> {
@@ -82,7 +83,8 @@ pub fn refusal(request: &SiteRequest, status: &SiteStatus) -> ActionError {
         SiteRequest::CheckFailover | SiteRequest::Failover(_) => refused(
             "a site with a majority of the votes elects a primary by itself, and a minority must form the set again",
             &format!(
-                "If the majority is permanently lost, stop all members, and run `sempre recover` on {}. That loses the writes of this period: {}.",
+                "If the majority is permanently lost, stop all members, and run `sempre recover` \
+                 on {}. That loses the writes of this period: {}.",
                 status
                     .leader
                     .as_ref()

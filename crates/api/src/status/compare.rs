@@ -15,10 +15,13 @@ pub(super) fn warnings(snapshot: &Snapshot, found: &mut Vec<Warning>) {
             "run REINDEX for each index on the primary, then `sempre compare`".into()
         } else if is_outvoted && state.primary.as_ref() != Some(name) {
             format!(
-                "run `sempre compare`. If only {name} differs, repair it by hand and compare again; or save any rows that only {name} has, then run `sempre reinit {name}`"
+                "run `sempre compare`. If only {name} differs, repair it by hand and compare \
+                 again; or save any rows that only {name} has, then run `sempre reinit {name}`"
             )
         } else {
-            "find out which copy is correct before you replace one, because it may not be the primary's; see docs/guides/divergence.md".into()
+            "find out which copy is correct before you replace one, because it may not be the \
+             primary's; see docs/guides/divergence.md"
+                .into()
         };
         let what = match primary == name {
             true => format!("the data of {name} is damaged"),

@@ -26,7 +26,8 @@ pub(super) fn warnings(snapshot: &Snapshot, found: &mut Vec<Warning>) {
             if database.role == Role::Primary && !unsupported.is_empty() {
                 found.push(Condition::UnsupportedTables.warning(
                     format!("tables that do not use InnoDB: {unsupported}"),
-                    "writes to them are not rolled back and do not wait for a standby, so a failover can lose them or leave members with different data",
+                    "writes to them are not rolled back and do not wait for a standby, so a \
+                     failover can lose them or leave members with different data",
                     "run `ALTER TABLE ... ENGINE = InnoDB`",
                 ));
             }
@@ -63,7 +64,8 @@ fn without_majority(snapshot: &Snapshot) -> Option<Warning> {
     Some(Condition::GroupWithoutQuorum.of(primary).warning(
         format!("writes are unavailable: the database of {primary} has lost its group's quorum"),
         format!("it is connected to {} of {all} databases, including itself", group.size),
-        "restore the other databases or their network; if a member is permanently lost, run `sempre failover --to MEMBER --allow-data-loss`",
+        "restore the other databases or their network; if a member is permanently lost, run \
+         `sempre failover --to MEMBER --allow-data-loss`",
     ))
 }
 

@@ -60,7 +60,8 @@ pub(super) fn database(name: &MemberId, database: &Database, found: &mut Vec<War
         found.push(Condition::ConfigurationRejected.of(name).warning(
             format!("{name} did not start with the current configuration"),
             why,
-            "correct it with `sempre config edit`, or correct the member's files or `[parameters]` and run `sempre reload` there; restarts and switchovers are refused until then",
+            "correct it with `sempre config edit`, or correct the member's files or `[parameters]` \
+             and run `sempre reload` there; restarts and switchovers are refused until then",
         ));
     }
     if database.process != ProcessState::Running {

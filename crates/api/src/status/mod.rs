@@ -153,9 +153,19 @@ pub struct Status {
 fn phase_schema() -> ObjectBuilder {
     ObjectBuilder::new()
         .schema_type(Type::String)
-        .enum_values(Some(["forming", "serving", "handing over", "fencing", "promoting", "following"]))
-        .description(Some("The cluster's phase. `handing over` is the first step of a switchover. In `promoting`, the chosen primary starts to serve; \
-             it can be the former one. `following` is the phase of a standby site."))
+        .enum_values(Some([
+            "forming",
+            "serving",
+            "handing over",
+            "fencing",
+            "promoting",
+            "following",
+        ]))
+        .description(Some(
+            "The cluster's phase. `handing over` is the first step of a switchover. In \
+             `promoting`, the chosen primary starts to serve; \
+             it can be the former one. `following` is the phase of a standby site.",
+        ))
 }
 
 impl Status {

@@ -17,12 +17,15 @@ pub(super) fn warnings(view: &LeaderView, found: &mut Vec<Warning>) {
                 Obstacle::Unloadable(it) => found.push(Condition::LibraryDoesNotLoad.of_part(name, &it.file).warning(
                     format!("{name} cannot load {}", it.file),
                     it.why,
-                    format!("install the package of this file and its dependencies on {name}; until then, statements that need it can fail there"),
+                    format!("install the package of this file and its dependencies on {name}; until \
+                         then, statements that need it can fail there"),
                 )),
                 Obstacle::DatabaseCertificate(why) => found.push(Condition::DatabaseCertificateInvalid.of(name).warning(
                     format!("the certificate of the database of {name} is not valid"),
                     why,
-                    format!("renew the certificate, correct its key file, or correct the clock of {name}; clients that verify an invalid certificate cannot connect, and the server may not start with a bad key file"),
+                    format!("renew the certificate, correct its key file, or correct the clock of \
+                         {name}; clients that verify an invalid certificate cannot connect, and \
+                         the server may not start with a bad key file"),
                 )),
                 _ => {}
             }

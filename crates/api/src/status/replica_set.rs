@@ -127,11 +127,13 @@ fn durability(
     if set.data_voters().count() - absent.len() < set.write_majority() {
         let advice = match (set.term_committed, policy.strict) {
             (false, _) => {
-                "bring it back; MongoDB cannot remove its vote before the new primary has replicated a write. If it is permanently lost, run `sempre recover`"
+                "bring it back; MongoDB cannot remove its vote before the new primary has \
+                 replicated a write. If it is permanently lost, run `sempre recover`"
             }
             (true, true) => "bring it back, or run `sempre config set strict=false`",
             (true, false) => {
-                "check its first network; its vote is removed if a majority remains and MongoDB accepts that. If this persists, bring it back, or run `sempre recover`"
+                "check its first network; its vote is removed if a majority remains and MongoDB \
+                 accepts that. If this persists, bring it back, or run `sempre recover`"
             }
         };
         let why = format!("the primary does not replicate to {}", absent.join(", "));

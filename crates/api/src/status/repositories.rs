@@ -84,7 +84,11 @@ pub(super) fn warnings(
             found.push(Condition::RepositoryDamaged.of(name).warning(
                 format!("repository {name} is damaged"),
                 format!("a verification or a restore found that {damage}"),
-                format!("{repair}take new backups, acknowledge their anomalies with `sempre backup accept ID`, forget the damaged backups, run `sempre backup prune`, and repeat `sempre backup verify --repository {name}`"),
+                format!(
+                    "{repair}take new backups, acknowledge their anomalies with `sempre backup \
+                     accept ID`, forget the damaged backups, run `sempre backup prune`, and repeat \
+                     `sempre backup verify --repository {name}`"
+                ),
             ));
         }
         if record.is_standby_site() || !record.engine().has_database() {
@@ -119,7 +123,10 @@ pub(super) fn warnings(
             found.push(Condition::ObjectLockExpired.of(name).warning(
                 format!("Object Lock no longer protects all backups in {name}"),
                 format!("{count} of them depend on objects whose retention has expired"),
-                format!("run `sempre backup run --full --repository {name}`, and forget the backups that `sempre backup list` names, or lengthen the bucket's retention"),
+                format!(
+                    "run `sempre backup run --full --repository {name}`, and forget the backups \
+                     that `sempre backup list` names, or lengthen the bucket's retention"
+                ),
             ));
         }
         sources::warnings(snapshot, name, found);

@@ -37,7 +37,8 @@ pub(super) fn warnings(snapshot: &Snapshot, found: &mut Vec<Warning>) {
                 Condition::CollationsDiffer.of(library).warning(
                     format!("the members have different versions of the {library} collations: {list}"),
                     "text may sort differently, so an index that one member wrote can miss rows on another",
-                    "install the same operating system release on every member; when the primary's version changes, rebuild the indexes that use these collations",
+                    "install the same operating system release on every member; when the primary's \
+                     version changes, rebuild the indexes that use these collations",
                 )
             }));
         }

@@ -93,8 +93,15 @@ fn of_backups(snapshot: &Snapshot, source: &SourceState, found: &mut Vec<Warning
     }
     if let Some(Ok(BackupResult { warnings, .. })) = source.ended.as_ref().map(|it| &it.outcome) {
         found.extend(warnings.inconsistent.iter().map(|why| {
-            let next = format!("give its `[[files]]` table a snapshot or commands that stop the program, or exclude the database and back up a dump; then run {run}");
-            Condition::BackupInconsistent.of(&key).warning(format!("the last backup {subject} may have a corrupt database"), why, next)
+            let next = format!(
+                "give its `[[files]]` table a snapshot or commands that stop the program, or \
+                 exclude the database and back up a dump; then run {run}"
+            );
+            Condition::BackupInconsistent.of(&key).warning(
+                format!("the last backup {subject} may have a corrupt database"),
+                why,
+                next,
+            )
         }));
         found.extend(warnings.layout.iter().map(|why| {
             let what = format!("the last backup {subject} cannot be restored onto empty disks");
@@ -201,7 +208,9 @@ fn of_alarms(snapshot: &Snapshot, id: &SourceId, found: &mut Vec<Warning>) {
                 Condition::RetentionHeld.of(&key),
                 format!("retention in {name} is held back"),
                 format!(
-                    "check the retention rules (`sempre config show`) and the clocks. If they are correct, run `sempre backup prune` to apply retention now, or {accept} to apply it after the next backup"
+                    "check the retention rules (`sempre config show`) and the clocks. If they are \
+                     correct, run `sempre backup prune` to apply retention now, or {accept} to \
+                     apply it after the next backup"
                 ),
             ),
             AlarmOf::Gone => (

@@ -84,7 +84,8 @@ pub(super) fn warnings(snapshot: &Snapshot, found: &mut Vec<Warning>) {
                 Fitness::Failed(why) => found.push(Condition::VirtualIpFailed.of_part(name, net.addr()).warning(
                     format!("{name} cannot hold the virtual IP {net}"),
                     why,
-                    "remove the cause; a missing address helper needs a restart of the agent, as root or with CAP_NET_ADMIN and CAP_NET_RAW",
+                    "remove the cause; a missing address helper needs a restart of the agent, as \
+                     root or with CAP_NET_ADMIN and CAP_NET_RAW",
                 )),
                 Fitness::Isolated if report.held && candidates.len() > 1 => found.push(Condition::VirtualIpIsolated.of(net.addr()).warning(
                     format!("clients may not reach the virtual IP {net}"),

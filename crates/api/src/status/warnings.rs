@@ -24,7 +24,8 @@ const CERTIFICATE_SOON_MS: u64 = 7 * 86_400_000;
 const WAIT_OR_CANCEL: &str =
     "wait, or run `sempre restore --in-place --cancel`; the cluster still has all data";
 /// The advice for a cluster that has lost every copy of its data.
-const WITHOUT_DATA: &str = "if a volume is not mounted, mount it and restart the agent; otherwise run `sempre restore --in-place --to-latest`";
+const WITHOUT_DATA: &str = "if a volume is not mounted, mount it and restart the agent; otherwise run `sempre restore \
+     --in-place --to-latest`";
 
 /// Collects all warnings. The worst cause comes first, followed by its consequences.
 pub(super) fn warnings(snapshot: &Snapshot, status: &Status) -> Vec<Warning> {
@@ -143,7 +144,8 @@ fn cluster(snapshot: &Snapshot, status: &Status, found: &mut Vec<Warning>) {
             evidence.join("; "),
             since(snapshot, *began_unix_ms, vacancy_advice(snapshot, status)),
         )),
-        Phase::Promoting { from, evidence, began_unix_ms, .. } if *from == record.primary => found.push(Condition::PrimaryNotServing.warning(
+        Phase::Promoting { from, evidence, began_unix_ms, .. }
+            if *from == record.primary => found.push(Condition::PrimaryNotServing.warning(
             "writes are unavailable: the primary is starting again",
             evidence.join("; "),
             since(snapshot, *began_unix_ms, "wait; if this persists, check the warnings about each member"),
@@ -261,7 +263,8 @@ fn vacancy_advice(snapshot: &Snapshot, status: &Status) -> &'static str {
     } else if record.topology().elects_primary() {
         "an election follows if a majority of the servers is connected over their first addresses, and one of them can be elected"
     } else if record.data_members().any(|member| is_silent(&member)) {
-        "if this persists, only an unreachable member may have the newest commits: restore it, or run `sempre failover --to MEMBER --allow-data-loss`"
+        "if this persists, only an unreachable member may have the newest commits: restore it, or \
+         run `sempre failover --to MEMBER --allow-data-loss`"
     } else if record.upgrades.last.as_ref().is_some_and(|it| it.generation == record.generation) {
         "wait; the major upgrade has ended, and the databases are being started"
     } else {

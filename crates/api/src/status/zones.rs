@@ -89,7 +89,8 @@ pub(super) fn warnings(snapshot: &Snapshot, found: &mut Vec<Warning>) {
                 Some(zone) => format!("the sync set relies on standbys in zone {zone}"),
                 None => format!("the primary {primary} has no zone"),
             },
-            "give each member a `zone`, and restore a standby in another zone; until then, the loss of the primary's zone can lose acknowledged commits",
+            "give each member a `zone`, and restore a standby in another zone; until then, the \
+             loss of the primary's zone can lose acknowledged commits",
         ));
     }
 }

@@ -73,7 +73,8 @@ impl BadTime {
     pub fn hint(self) -> &'static str {
         match self {
             BadTime::NoZone => {
-                "Append `UTC` to a time that sempre printed. Otherwise append an offset such as `+01:00`, or `local` for the time zone of this machine."
+                "Append `UTC` to a time that sempre printed. Otherwise append an offset such as \
+                 `+01:00`, or `local` for the time zone of this machine."
             }
             BadTime::Unreadable => {
                 "Use a form such as 2026-01-31T03:00:00Z, '2026-01-31 03:00:00+01', '10 minutes ago' or 'in 2 hours'."

@@ -126,7 +126,8 @@ impl Writer {
         };
         let name = &self.repository;
         Err(Error::Refused(format!(
-            "{why}. On a clone, run `sempre backup detach {name}`, and create another repository. On the machine that is to continue, run `sempre backup attach {name} --take-over`"
+            "{why}. On a clone, run `sempre backup detach {name}`, and create another repository. \
+             On the machine that is to continue, run `sempre backup attach {name} --take-over`"
         )))
     }
 

@@ -16,7 +16,8 @@ use tokio::{io::AsyncWriteExt, process::Command};
 const ERROR_LINES: usize = 8;
 /// The role's and the database's settings must not prevent writes or change values. The server must
 /// notice a client that was killed. Event triggers must not fire.
-const OPTIONS: &str = "-c default_transaction_read_only=off -c array_nulls=on -c transform_null_equals=off -c client_connection_check_interval=1000 -c session_replication_role=replica";
+const OPTIONS: &str = "-c default_transaction_read_only=off -c array_nulls=on -c transform_null_equals=off -c \
+     client_connection_check_interval=1000 -c session_replication_role=replica";
 
 #[derive(Clone)]
 pub(super) struct Client {

@@ -45,7 +45,8 @@ impl Live<'_> {
     pub async fn check_table(&self, database: &str, table: &str) -> Result<()> {
         if !self.has_database(database).await? {
             return Err(Error::Refused(format!(
-                "the running cluster has no database `{database}`: check the name, restore the whole database without --table, or use --dump"
+                "the running cluster has no database `{database}`: check the name, restore the \
+                 whole database without --table, or use --dump"
             )));
         }
         let client = self.client.of(database);
@@ -87,7 +88,9 @@ impl Live<'_> {
             && client.exists(slots).await?
         {
             return Err(Error::Refused(format!(
-                "publication `{publication}` would include `{new}`, and its rows would stop the subscribers: name a schema that is not published with --into SCHEMA.NAME, restore the whole database without --table, or use --dump"
+                "publication `{publication}` would include `{new}`, and its rows would stop the \
+                 subscribers: name a schema that is not published with --into SCHEMA.NAME, restore \
+                 the whole database without --table, or use --dump"
             )));
         }
         match names_in(client, &new.schema).await?.contains(&new.name) {
@@ -139,6 +142,8 @@ fn taken(what: &str) -> Error {
 /// Adds advice to the error of a load.
 pub(super) fn load_failed(error: Error) -> Error {
     Error::Refused(format!(
-        "the running cluster did not accept the copy: {error}\nIf a role, type, function, extension or tablespace is missing there, create it first, or use --dump and edit the file"
+        "the running cluster did not accept the copy: {error}\nIf a role, type, function, \
+         extension or tablespace is missing there, create it first, or use --dump and edit the \
+         file"
     ))
 }

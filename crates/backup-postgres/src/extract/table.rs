@@ -116,7 +116,8 @@ async fn look_up(private: &Client, wanted: &str) -> Result<Table> {
     let why = match &tables[..] {
         [Table { kind: 'r' | 'p', .. }] => return Ok(tables.remove(0)),
         [] => format!(
-            "table `{wanted}` did not exist in database `{}` at the recovery target; names are case-sensitive, and `sempre backup find` shows when a table was dropped",
+            "table `{wanted}` did not exist in database `{}` at the recovery target; names are \
+             case-sensitive, and `sempre backup find` shows when a table was dropped",
             private.database
         ),
         [other] => {
@@ -194,7 +195,8 @@ async fn options(private: &Client, relations: &str) -> Result<Vec<OsString>> {
     let query = format!(
         "SELECT ARRAY(SELECT get_byte(p, generate_series(0, length(p) - 1))) AS bytes \
          FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace, \
-           convert_to(format('--table=\"%s\".\"%s\"', replace(nspname, '\"', '\"\"'), replace(relname, '\"', '\"\"')), getdatabaseencoding()) p \
+           convert_to(format('--table=\"%s\".\"%s\"', replace(nspname, '\"', '\"\"'), \
+           replace(relname, '\"', '\"\"')), getdatabaseencoding()) p \
          WHERE c.oid IN ({relations})"
     );
     let patterns = private.rows::<Pattern>("", &query).await?.into_iter();

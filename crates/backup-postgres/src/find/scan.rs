@@ -96,7 +96,10 @@ impl<'a> Scan<'a> {
             return None;
         }
         if self.open.len() >= OPEN_MAX && !self.open.contains_key(&record.xid) {
-            self.report.note(format!("more than {OPEN_MAX} transactions and subtransactions were open together; the operations of the others are missing"));
+            self.report.note(format!(
+                "more than {OPEN_MAX} transactions and subtransactions were open together; the \
+                 operations of the others are missing"
+            ));
             return None;
         }
         Some(self.open.entry(record.xid).or_default())

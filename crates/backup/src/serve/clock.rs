@@ -139,7 +139,10 @@ impl Clock {
         match next.stopped {
             None => Ok(now.wall_ms),
             Some(Stop { by_ms, code }) => Err(format!(
-                "the clock of the repository's host jumped by {} hours, or the host was off for that long. Nothing is deleted until the time is confirmed: set `confirm_clock = \"{code}\"` in this directory's [[repository]] table on that host, and restart the agent",
+                "the clock of the repository's host jumped by {} hours, or the host was off for \
+                 that long. Nothing is deleted until the time is confirmed: set `confirm_clock = \
+                 \"{code}\"` in this directory's [[repository]] table on that host, and restart \
+                 the agent",
                 by_ms / 3_600_000
             )),
         }

@@ -57,7 +57,13 @@ impl Server {
                 == blake3::hash(ask.secret.as_ref()?.0.as_bytes());
             is_valid.then(|| Rule { folder: rule.folder.join(name.as_str()), ..rule.clone() })
         };
-        let rule = admitted.await.ok_or_else(|| Error::Refused("the token is not valid for this directory, or the server's disk is not mounted; `sempre backup machines add NAME` on the server prints a new one".into()))?;
+        let rule = admitted.await.ok_or_else(|| {
+            Error::Refused(
+                "the token is not valid for this directory, or the server's disk is not mounted; \
+             `sempre backup machines add NAME` on the server prints a new one"
+                    .into(),
+            )
+        })?;
         let mut all = locked(&self.machines);
         Ok(all
             .entry(rule.folder.clone())

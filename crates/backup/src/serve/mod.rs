@@ -172,7 +172,8 @@ impl Server {
         self.folders.get(folder).filter(|it| !it.rule.machines).ok_or_else(|| {
             let (member, folder) = (&self.member, folder.display());
             Error::Refused(format!(
-                "{member} does not serve {folder}: add the lines `[[repository]]` and `dir = \"{folder}\"` to its config file, and restart its agent"
+                "{member} does not serve {folder}: add the lines `[[repository]]` and `dir = \
+                 \"{folder}\"` to its config file, and restart its agent"
             ))
         })
     }

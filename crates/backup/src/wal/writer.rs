@@ -316,7 +316,9 @@ impl Repository {
                 let there = self.store.get(&name).await?;
                 if seal::open(&self.keys, Kind::Wal, &name, &there)? != content {
                     return Err(Error::Refused(format!(
-                        "the repository {} has a WAL segment {} of timeline {} that differs from this server's: two clusters have the same data and different WAL. Give each a repository of its own",
+                        "the repository {} has a WAL segment {} of timeline {} that differs from \
+                         this server's: two clusters have the same data and different WAL. Give \
+                         each a repository of its own",
                         self.store.name(),
                         segment.number,
                         segment.timeline
@@ -336,7 +338,9 @@ impl Repository {
                 let there = unless_damaged(self.get::<String>(Kind::History, &name).await)?;
                 if there.is_some_and(|there| there.trim() != text.trim()) {
                     return Err(Error::Refused(format!(
-                        "the repository {} has a history of timeline {timeline} that differs from this server's: two clusters continued from the same data. Give each a repository of its own",
+                        "the repository {} has a history of timeline {timeline} that differs from \
+                         this server's: two clusters continued from the same data. Give each a \
+                         repository of its own",
                         self.store.name()
                     )));
                 }

@@ -13,7 +13,8 @@ pub struct RestoreArgs {
     /// Restore the cluster itself. One standby is restored while the other members keep serving; it
     /// then becomes the primary, and the others follow it. Commits after the recovery target are
     /// discarded
-    #[arg(long, conflicts_with_all = ["target", "files", "delta", "instant", "folder", "place", "remote", "tablespaces", "original_tablespaces", "bin_dir"])]
+    #[arg(long, conflicts_with_all = ["target", "files", "delta", "instant", "folder", "place", "remote",
+        "tablespaces", "original_tablespaces", "bin_dir"])]
     #[arg(group = "restored")]
     pub in_place: bool,
     /// The member to restore [default: a standby that can access the repository]

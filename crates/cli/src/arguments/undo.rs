@@ -35,7 +35,8 @@ pub struct FindArgs {
 pub struct ExtractArgs {
     /// Restore only this database, or one of its tables, with --into or --dump
     #[arg(long, value_name = "NAME", value_parser = NonEmpty::new(), requires = "destination", group = "restored")]
-    #[arg(conflicts_with_all = ["target", "in_place", "files", "delta", "instant", "tablespaces", "original_tablespaces", "member", "cancel", "snapshot"])]
+    #[arg(conflicts_with_all = ["target", "in_place", "files", "delta", "instant", "tablespaces",
+        "original_tablespaces", "member", "cancel", "snapshot"])]
     pub database: Option<String>,
     /// Restore only this table or collection. PostgreSQL: TABLE or SCHEMA.TABLE
     #[arg(long, value_name = "NAME", value_parser = NonEmpty::new(), requires = "database")]

@@ -18,7 +18,9 @@ pub async fn notes(repository: &Repository, target: &RecoveryTarget) -> Vec<Stri
     let engine = repository.identity().engine;
     let describe = |commits: &left_out::ArchivedCommits| {
         format!(
-            "the repository also has {}, which a failover or a restore has left out of the current history; to get them, run `sempre restore --timeline {timeline} --target DIR` with the same repository",
+            "the repository also has {}, which a failover or a restore has left out of the current \
+             history; to get them, run `sempre restore --timeline {timeline} --target DIR` with \
+             the same repository",
             commits.describe(engine),
             timeline = commits.timeline
         )

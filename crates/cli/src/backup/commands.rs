@@ -58,7 +58,8 @@ pub async fn run(global: &GlobalOptions, task: BackupTask) -> Result<(), Fail> {
                     ask(global, &client, &request, &message).await?;
                     requests::warn_if_unrestorable(&client).await;
                     output::advise(
-                        "next: `sempre backup run` takes the first backup; `sempre backup key` prints the key, which you should store off-site",
+                        "next: `sempre backup run` takes the first backup; `sempre backup key` \
+                         prints the key, which you should store off-site",
                     );
                     Ok(())
                 }
@@ -185,7 +186,8 @@ pub async fn run(global: &GlobalOptions, task: BackupTask) -> Result<(), Fail> {
             eprintln!("next: store the key off-site. The repository cannot be read without it.");
             if let Some(place) = files::restic_repository(&location.store) {
                 eprintln!(
-                    "restic can read the file backups (`backup files`), with the key in a file: `restic -r {place} --password-file FILE snapshots`"
+                    "restic can read the file backups (`backup files`), with the key in a file: \
+                     `restic -r {place} --password-file FILE snapshots`"
                 );
             }
             Ok(())

@@ -32,7 +32,8 @@ pub async fn add(
 ) -> Result<(), Fail> {
     let message = format!("{name} in {store} is a copy of {from}");
     let next = format!(
-        "next: `sempre backup copy --from {from} --to {name} --continuous` fills it. It has a key of its own: store the output of `sempre --json backup key --repository {name}` off-site"
+        "next: `sempre backup copy --from {from} --to {name} --continuous` fills it. It has a key \
+         of its own: store the output of `sempre --json backup key --repository {name}` off-site"
     );
     let request = BackupRequest::Copy(CopyRequest::Add { name, from, store, key, members });
     ask(global, client, &request, &message).await?;

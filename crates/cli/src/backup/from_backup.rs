@@ -93,7 +93,8 @@ pub fn init(
             .map_err(|error| member::policy_error(&error))?;
         if policy.strict && policy.durability != Durability::Async {
             eprintln!(
-                "warning: `strict` is set, so clients may have to wait until a standby has joined; `sempre config set strict=false` lets this member serve alone"
+                "warning: `strict` is set, so clients may have to wait until a standby has joined; \
+                 `sempre config set strict=false` lets this member serve alone"
             );
         }
         let name =
@@ -140,7 +141,8 @@ pub fn init(
         match how.take_over {
             true => "`sempre backup run`, and `sempre token` for each further member",
             false =>
-                "`sempre backup init NAME --dir PATH` for a new repository, or `sempre backup attach NAME --repository-file FILE --take-over` for this one",
+                "`sempre backup init NAME --dir PATH` for a new repository, or `sempre backup \
+                 attach NAME --repository-file FILE --take-over` for this one",
         }
     );
     Ok(())
@@ -173,12 +175,15 @@ fn print_remaining_steps(saved: &ClusterSettings, place: &RepositoryLocation) {
     }
     for (name, model::FileSet { member, paths, excludes, .. }) in &saved.files {
         eprintln!(
-            "note: file set {name} ({paths:?} on {member}, excluding {excludes:?}) is not backed up until you restore it and run `sempre backup files add {name} --member MEMBER --path PATH`"
+            "note: file set {name} ({paths:?} on {member}, excluding {excludes:?}) is not backed \
+             up until you restore it and run `sempre backup files add {name} --member MEMBER \
+             --path PATH`"
         );
     }
     for (name, model::DiskImage { member, path, .. }) in &saved.images {
         eprintln!(
-            "note: image {name} ({path} on {member}) is not backed up until you restore it and run `sempre backup images add {name} --member MEMBER --path PATH`"
+            "note: image {name} ({path} on {member}) is not backed up until you restore it and run \
+             `sempre backup images add {name} --member MEMBER --path PATH`"
         );
     }
 }

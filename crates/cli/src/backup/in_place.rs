@@ -100,7 +100,10 @@ async fn wait(
                 member_seen = Instant::now();
             } else if member_seen.elapsed() > SILENCE_TIMEOUT {
                 let lost = too_long(format!("{}, which is to be restored, is down", order.member));
-                return Err(lost.next("The restore continues when that member returns. To prevent that, run `sempre restore --in-place --cancel`."));
+                return Err(lost.next(
+                    "The restore continues when that member returns. To prevent that, run `sempre \
+                     restore --in-place --cancel`.",
+                ));
             }
             if !order.needs_trial
                 && std::mem::take(&mut may_lack_trial)

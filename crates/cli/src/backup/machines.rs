@@ -13,7 +13,19 @@ use serde_json::json;
 /// Runs a subcommand.
 pub fn run(global: &GlobalOptions, task: MachinesTask) -> Result<(), Fail> {
     let config = global.read_config()?;
-    let dir = &config.repository.iter().find(|it| it.machines).ok_or_else(|| Fail::usage("nothing was done", "this member serves no other machine", "Add `[[repository]]` with `dir` and `machines = true` to its config file, and restart the agent."))?.folder;
+    let dir = &config
+        .repository
+        .iter()
+        .find(|it| it.machines)
+        .ok_or_else(|| {
+            Fail::usage(
+                "nothing was done",
+                "this member serves no other machine",
+                "Add `[[repository]]` with `dir` and `machines = true` to its config file, \
+                 and restart the agent.",
+            )
+        })?
+        .folder;
     privileges::become_member(&config)?;
     let done = || {
         anyhow::Ok(match task {

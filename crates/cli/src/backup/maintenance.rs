@@ -77,7 +77,10 @@ fn failed(error: Error) -> Fail {
         Error::UnknownHistory(_) => (
             "nothing was removed",
             Some(
-                "Repeat the command when `sempre status` shows that the log is archived. To free space before that, first run `sempre backup forget ID` for backups that you do not need. After a restore in place, keep the backup from which it began. A copy gets the history with its next run.",
+                "Repeat the command when `sempre status` shows that the log is archived. To free \
+                 space before that, first run `sempre backup forget ID` for backups that you do \
+                 not need. After a restore in place, keep the backup from which it began. A copy \
+                 gets the history with its next run.",
             ),
         ),
         Error::PlanChanged(_) => ("nothing was removed", Some("Repeat the command.")),
@@ -175,19 +178,27 @@ fn expect_intact(name: &str, engine: Engine, found: &Verification) -> Result<(),
         (
             format!("{} objects of {name} are damaged", objects.damages.len()),
             format!(
-                "Backups that are not listed are intact. Points in time after a damaged log segment can be restored only from a later backup. {REPAIR} Otherwise run `sempre backup run --full` (with --images NAME or --files NAME for those), forget the affected backups, run `sempre backup prune`, and repeat this command."
+                "Backups that are not listed are intact. Points in time after a damaged log \
+                 segment can be restored only from a later backup. {REPAIR} Otherwise run `sempre \
+                 backup run --full` (with --images NAME or --files NAME for those), forget the \
+                 affected backups, run `sempre backup prune`, and repeat this command."
             ),
         )
     } else if !gaps.is_empty() {
         (
             format!("{} is missing in {name}", engine.capabilities().log_name),
-            "These backups restore only up to the gap. Make sure that there is a later one (`sempre backup run`), then forget them when they are no longer needed, and repeat this command.".into(),
+            "These backups restore only up to the gap. Make sure that there is a later one \
+             (`sempre backup run`), then forget them when they are no longer needed, and repeat \
+             this command."
+                .into(),
         )
     } else if !damaged_files.is_empty() {
         (
             format!("files in {name} are damaged"),
             format!(
-                "{REPAIR} Otherwise `sempre backup run --files NAME` (or --images NAME, or --full for the database) stores the lost data again, as far as the files still have them. Then repeat this command, and forget the snapshots that it still names."
+                "{REPAIR} Otherwise `sempre backup run --files NAME` (or --images NAME, or --full \
+                 for the database) stores the lost data again, as far as the files still have \
+                 them. Then repeat this command, and forget the snapshots that it still names."
             ),
         )
     } else if !lost.is_empty() {

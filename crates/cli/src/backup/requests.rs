@@ -62,7 +62,8 @@ pub async fn warn_if_unrestorable(client: &Client) {
     let Ok(status) = client.status().await else { return };
     if status.oddities.iter().any(|warning| warning.is(Condition::UntestedVersion)) {
         eprintln!(
-            "warning: this release of sempre cannot restore backups of an untested version of PostgreSQL; also take backups with another tool, such as pg_basebackup"
+            "warning: this release of sempre cannot restore backups of an untested version of \
+             PostgreSQL; also take backups with another tool, such as pg_basebackup"
         );
     }
 }

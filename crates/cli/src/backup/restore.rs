@@ -120,7 +120,8 @@ pub fn run(global: &GlobalOptions, how: &RestoreArgs) -> Result<(), Fail> {
         print_result(global, &request, &restored);
         if !global.json && engine.default_topology().loads_backups() {
             eprintln!(
-                "next: load every `node-*` directory with `ndb_restore`, or let `sempre init --from-backup` create a cluster from the repository"
+                "next: load every `node-*` directory with `ndb_restore`, or let `sempre init \
+                 --from-backup` create a cluster from the repository"
             );
         } else if !global.json {
             let inspect = engines::driver(engine)
@@ -132,7 +133,8 @@ pub fn run(global: &GlobalOptions, how: &RestoreArgs) -> Result<(), Fail> {
                 false => format!(" --engine {}", engine.capabilities().key),
             };
             eprintln!(
-                "next: inspect it (`{inspect}`), or create a cluster from it: set `data_dir` in a new member's config file, and run `sempre init{init}`"
+                "next: inspect it (`{inspect}`), or create a cluster from it: set `data_dir` in a \
+                 new member's config file, and run `sempre init{init}`"
             );
         }
         Ok(())

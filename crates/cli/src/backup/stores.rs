@@ -102,7 +102,10 @@ fn gcs(text: &str, bucket: &mut Bucket) -> Option<()> {
 
 /// Reads the key of a service account. Many organizations forbid such keys, so an error names the remedy.
 fn read_gcs_key(file: Option<&Path>, bucket: &mut Bucket) -> Result<(), Fail> {
-    let next = "Name a file with the JSON key of a service account. sempre cannot use an attached service account, workload identity federation or the credentials of a user. If your organization forbids new keys, have its administrator exempt one project from the constraint iam.disableServiceAccountKeyCreation, or use another store.";
+    let next = "Name a file with the JSON key of a service account. sempre cannot use an attached service \
+         account, workload identity federation or the credentials of a user. If your organization \
+         forbids new keys, have its administrator exempt one project from the constraint \
+         iam.disableServiceAccountKeyCreation, or use another store.";
     read("--gcs-credentials", file, "the JSON key of a service account", |text| gcs(text, bucket))
         .map_err(|fail| fail.next(next))
 }

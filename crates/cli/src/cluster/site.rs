@@ -136,7 +136,8 @@ pub async fn run(global: &GlobalOptions, task: SiteTask) -> Result<(), Fail> {
                 "Forget the other site? It can then neither follow this site nor take over";
             terminal::confirm(yes, question)?;
             let status = client.site(&SiteRequest::Remove, REQUEST_TIMEOUT).await?.status;
-            let text = "the other site was removed\nnext: delete its members, and run `sempre rotate`, because they have this cluster's secrets";
+            let text = "the other site was removed\nnext: delete its members, and run `sempre rotate`, \
+                 because they have this cluster's secrets";
             global.print_line(&json!(status), text);
             Ok(())
         }

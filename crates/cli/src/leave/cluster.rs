@@ -25,7 +25,8 @@ const WAIT_LIMIT: Duration = Duration::from_secs(120);
 /// The position of the primary in a status is at most this old.
 const POSITION_AGE: Duration = Duration::from_secs(1);
 /// Without a quorum, no member can be removed.
-const WITHOUT_QUORUM: &str = "The cluster has no quorum, so start the other members first. If they are lost permanently, stop this agent, run `sempre recover`, start the agent, and repeat the command.";
+const WITHOUT_QUORUM: &str = "The cluster has no quorum, so start the other members first. If they are lost permanently, \
+     stop this agent, run `sempre recover`, start the agent, and repeat the command.";
 
 /// What the cluster knows of a member that may leave.
 pub struct Membership {
@@ -48,7 +49,8 @@ impl Membership {
         let client = connect::private_client(global)?;
         let status = client.status().await.ok().filter(|it| it.answered_by == *name);
         let status = status.ok_or_else(|| {
-            let next = "Start it with `systemctl start sempre`, and repeat the command. Only the cluster knows whether these data are current.";
+            let next = "Start it with `systemctl start sempre`, and repeat the command. Only the cluster \
+                 knows whether these data are current.";
             refused(format!("the agent of {name} does not answer"), next)
         })?;
         let is_copy = is_copy(&status, name)?;
@@ -151,7 +153,11 @@ pub async fn wait_for_archives(global: &GlobalOptions) -> Result<(), Fail> {
     let done = Wait::new(&client, Limit::Total(WAIT_LIMIT)).until_status(0, check).await?;
     done.ok_or_else(|| {
         wait::too_long(format!("nothing was done, because repository {behind} lacks commits")).next(
-            format!("Read `sempre status`, and repeat the command. To leave without these commits in the backups, save the output of `sempre --json backup key --repository {behind}`, and run `sempre backup detach {behind}`."),
+            format!(
+                "Read `sempre status`, and repeat the command. To leave without these commits in \
+                 the backups, save the output of `sempre --json backup key --repository {behind}`, \
+                 and run `sempre backup detach {behind}`."
+            ),
         )
     })
 }

@@ -143,7 +143,8 @@ fn summary(config: &Config, plan: &Plan) -> String {
     for (name, place) in &plan.repositories {
         let file = output::shell_word(&database::key_file(config, name));
         text += &format!(
-            "The backups in {place} cannot be read without {file}; store that file off-site.\nTo restore them: sempre restore --repository-file {file} --target DIR\n"
+            "The backups in {place} cannot be read without {file}; store that file off-site.\nTo \
+             restore them: sempre restore --repository-file {file} --target DIR\n"
         );
     }
     if !plan.repositories.is_empty() {

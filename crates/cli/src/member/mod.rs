@@ -73,7 +73,8 @@ pub fn describe(inherited: &Inherited, routed_port: u16) -> Vec<String> {
     let sockets = inherited.sockets.iter().map(|it| format!("kept: the socket {}", it.display()));
     let addresses = inherited.addresses.iter().map(|it| format!("kept: the listen address {it}"));
     let certificate = inherited.certificate.iter().map(|(file, _)| format!(
-        "warning: only the routed ports of this member present {}; clients that verify it must use port {routed_port}, or trust the cluster's CA",
+        "warning: only the routed ports of this member present {}; clients that verify it must use \
+         port {routed_port}, or trust the cluster's CA",
         file.display()
     ));
     let warnings = inherited.warnings.iter().map(|it| format!("warning: {it}"));

@@ -101,7 +101,8 @@ pub fn run(global: &GlobalOptions, mut how: SetupArgs) -> Result<(), Fail> {
     }
     if how.system && !sempre_bare_metal::is_installed("rear") {
         eprintln!(
-            "warning: the system can be restored onto empty disks only with Relax-and-Recover; install the packages `rear`, `file` and `less`"
+            "warning: the system can be restored onto empty disks only with Relax-and-Recover; \
+             install the packages `rear`, `file` and `less`"
         );
     }
     if !runs && !uses_unit {
@@ -184,7 +185,8 @@ fn check_options(how: &SetupArgs, plan: &Plan) -> Result<Option<Account>, Fail> 
         && !how.set.iter().any(|setting| setting.contains(name))
     {
         let next = format!(
-            "Add --set parameters.{name}=false to require a login. With true, every client that reaches the member's addresses has full access."
+            "Add --set parameters.{name}=false to require a login. With true, every client that \
+             reaches the member's addresses has full access."
         );
         return Err(unusable(
             "the server's clients connect without a login, and a member requires one",
@@ -255,7 +257,8 @@ fn changed_settings(how: &SetupArgs, plan: &Plan) -> Result<Vec<String>, Fail> {
     }
     if how.join.is_some() {
         // A machine cannot read the cluster's parameters before it has joined.
-        let text = "changed: the server gets the cluster's parameters, which `sempre config show` lists on a member, and the settings that replication needs";
+        let text = "changed: the server gets the cluster's parameters, which `sempre config show` lists \
+             on a member, and the settings that replication needs";
         return Ok(vec![text.into()]);
     }
     let words = init_arguments(how, plan.engine);

@@ -151,7 +151,8 @@ impl Plan {
                 server.data_dir.display(),
                 server.port
             );
-            let next = "If it is a replica of the cluster, name it with --data-dir. Otherwise add --new to stop it, or choose another port with --port database=PORT.";
+            let next = "If it is a replica of the cluster, name it with --data-dir. Otherwise add --new \
+                 to stop it, or choose another port with --port database=PORT.";
             return Err(Fail::coded(codes::FOREIGN_DATA, "nothing was done", why).next(next));
         }
         Ok(plan)

@@ -171,10 +171,12 @@ fn next_of(error: &anyhow::Error) -> &'static str {
     match (damaged, denied) {
         // A file that this user may not read is not damaged.
         (_, true) => {
-            "Run the command as root or as the member's system user (`user` in the config file). If you already did, make that user the owner of the file."
+            "Run the command as root or as the member's system user (`user` in the config file). \
+             If you already did, make that user the owner of the file."
         }
         (true, _) => {
-            "Restore the file from a copy. Without a copy, run `sempre remove MEMBER` on another member, then join this member again with an empty `dir`."
+            "Restore the file from a copy. Without a copy, run `sempre remove MEMBER` on another \
+             member, then join this member again with an empty `dir`."
         }
         _ => "Correct the cause shown above. Set `SEMPRE_LOG=debug` for details.",
     }
@@ -261,7 +263,8 @@ mod tests {
             Fail::coded(codes::PAUSED, "no switchover", "it is paused\nsince noon").text(false);
         assert_eq!(
             text,
-            "error: no switchover (SEMPRE-0035)\n  why: it is paused\n       since noon\n  do:  Run `sempre resume` first.\n  see: sempre explain SEMPRE-0035\n"
+            "error: no switchover (SEMPRE-0035)\n  why: it is paused\n       since noon\n  do:  \
+             Run `sempre resume` first.\n  see: sempre explain SEMPRE-0035\n"
         );
     }
 

@@ -98,12 +98,21 @@ fn choose(view: &LeaderView, why_not: &mut Reasons) -> Option<Change> {
     let Some(to) = to.map(|f| f.member.clone()) else {
         why_not.push(match (late.is_empty(), failed) {
             (true, Some(member)) => format!(
-                "no group: {member} may have the newest commits, but cannot apply them, and no other member has them; to continue without them, run `sempre failover --to MEMBER --allow-data-loss`"
+                "no group: {member} may have the newest commits, but cannot apply them, and no \
+                 other member has them; to continue without them, run `sempre failover --to MEMBER \
+                 --allow-data-loss`"
             ),
-            (true, None) if fenced.iter().any(|f| has_data(&f)) => "no group: the reachable members have only the data from before the in-place restore; run `sempre restore --in-place` again with a recovery target, or continue with these data: `sempre failover --to MEMBER --allow-data-loss`".into(),
+            (true, None) if fenced.iter().any(|f| has_data(&f)) => {
+                "no group: the reachable members have only the data from before the in-place \
+                 restore; run `sempre restore --in-place` again with a recovery target, or \
+                 continue with these data: `sempre failover --to MEMBER --allow-data-loss`"
+                    .into()
+            }
             (true, None) => "no group: no reachable member has data".into(),
             (false, _) => format!(
-                "no group: the member with the newest commits must form it, and the position of {} is not known yet; to continue without waiting, run `sempre failover --to MEMBER --allow-data-loss`",
+                "no group: the member with the newest commits must form it, and the position of {} \
+                 is not known yet; to continue without waiting, run `sempre failover --to MEMBER \
+                 --allow-data-loss`",
                 late.join(", ")
             ),
         });
@@ -324,7 +333,8 @@ fn gone(view: &LeaderView, why_not: &mut Reasons) -> Option<Change> {
     }
     if !away.is_empty() {
         why_not.push(format!(
-            "no group: {} may have the newest commits and is unreachable; to continue without waiting, run `sempre failover --to MEMBER --allow-data-loss`",
+            "no group: {} may have the newest commits and is unreachable; to continue without \
+             waiting, run `sempre failover --to MEMBER --allow-data-loss`",
             away.join(", ")
         ));
         return None;

@@ -84,16 +84,23 @@ pub(super) fn by_quorum(
     if able.is_empty() {
         let ahead = archives.iter().find(|a| !of_set.iter().any(|f| f.contains(a.timeline, a.lsn)));
         why_not.push(match (ahead, of_set.first()) {
-            (Some(ahead), _) if !fenced.is_empty() && fenced.iter().all(|f| has_left(view.record, f, ahead)) => format!(
-                "{} has WAL up to {} that no fenced member can continue with: start the last primary, or run `sempre restore --in-place --to-latest`",
-                ahead.member, ahead.lsn
-            ),
+            (Some(ahead), _)
+                if !fenced.is_empty() && fenced.iter().all(|f| has_left(view.record, f, ahead)) =>
+            {
+                format!(
+                    "{} has WAL up to {} that no fenced member can continue with: start the last \
+                 primary, or run `sempre restore --in-place --to-latest`",
+                    ahead.member, ahead.lsn
+                )
+            }
             (Some(ahead), _) => format!(
                 "{} has WAL up to {} that no fenced member has: waiting for a member to fetch it",
                 ahead.member, ahead.lsn
             ),
             (None, Some(first)) if has_errant_transactions(view, &first.member) => format!(
-                "{} is the most advanced, but it has errant transactions that a promotion would replicate; to promote another member and lose the commits that only this one has, run `sempre failover --to MEMBER --allow-data-loss`",
+                "{} is the most advanced, but it has errant transactions that a promotion would \
+                 replicate; to promote another member and lose the commits that only this one has, \
+                 run `sempre failover --to MEMBER --allow-data-loss`",
                 first.member
             ),
             (None, Some(first)) => {

@@ -74,7 +74,8 @@ fn obstacle(view: &LeaderView) -> Option<String> {
         record.member_at(host).is_none() && !record.replica_set.retired.contains(*host)
     })?;
     Some(format!(
-        "{unmanaged} is not a member of the cluster, and would keep the old data; adopt it with `sempre join TOKEN`, or remove it with rs.remove()"
+        "{unmanaged} is not a member of the cluster, and would keep the old data; adopt it with \
+         `sempre join TOKEN`, or remove it with rs.remove()"
     ))
 }
 
@@ -132,7 +133,8 @@ fn unfenced(view: &LeaderView) -> Option<String> {
     let names: Vec<_> = missing.iter().map(|member| member.name.as_str()).collect();
     (stopped.filter(|data| has_waited(data)).count() <= voters.len() / 2).then(|| {
         format!(
-            "{} did not confirm that the server has stopped, so the old data may still have a primary; start the agent, or remove a lost member with `sempre remove MEMBER`",
+            "{} did not confirm that the server has stopped, so the old data may still have a \
+             primary; start the agent, or remove a lost member with `sempre remove MEMBER`",
             names.join(", ")
         )
     })

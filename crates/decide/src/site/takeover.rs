@@ -86,11 +86,13 @@ pub fn failover_position(view: &LeaderView) -> Result<Takeover, String> {
         promote::fit(view, member) && !view.record.reinits.contains_key(&member.name) && !rewinds
     });
     let best = able.max_by_key(|(_, database)| (has_followed(view, database), position(database)));
-    let (member, database) =
-        best.ok_or(match view.record.reinits.is_empty() {
-            true => "no member of this site runs a database that can be promoted",
-            false => "no member of this site runs a database that can be promoted; one that waits for a reinitialization can be after that is cancelled (`sempre operations`)",
-        })?;
+    let (member, database) = best.ok_or(match view.record.reinits.is_empty() {
+        true => "no member of this site runs a database that can be promoted",
+        false => {
+            "no member of this site runs a database that can be promoted; one that waits for a \
+                 reinitialization can be after that is cancelled (`sempre operations`)"
+        }
+    })?;
     Ok(Takeover { position: position(database), reported_by: Some(member.name.clone()) })
 }
 
@@ -142,7 +144,8 @@ pub(crate) fn choose(
     let chosen = able().find(|f| Some(&f.member) == target).or_else(|| able().next());
     chosen.map(|f| f.member.clone()).ok_or_else(|| {
         format!(
-            "no reachable member has the log up to {}; start the others, or accept the loss with `sempre failover --to MEMBER --allow-data-loss`",
+            "no reachable member has the log up to {}; start the others, or accept the loss with \
+             `sempre failover --to MEMBER --allow-data-loss`",
             record.position_text(timeline, lsn)
         )
     })

@@ -163,7 +163,8 @@ impl Checkpoint {
                 Some(timestamp) => return Ok(Self { timestamp, turtle }),
                 None if advanced.elapsed() < CATCH_UP_TIMEOUT => sleep(POLL).await,
                 None => bail!(
-                    "the server's majority-committed data has not reached the start of the archived oplog, and does not advance. Check its lag with `sempre status`"
+                    "the server's majority-committed data has not reached the start of the \
+                     archived oplog, and does not advance. Check its lag with `sempre status`"
                 ),
             }
         }
@@ -173,7 +174,8 @@ impl Checkpoint {
     pub fn expect_intact(&self, data: &Path) -> Result<()> {
         ensure!(
             read_turtle(data)? == self.turtle,
-            "the server took a checkpoint during the backup, so the copy is unusable. A restart, a rollback, `fsync`, `compact` and a full `validate` cause one. Run the backup again"
+            "the server took a checkpoint during the backup, so the copy is unusable. A restart, a \
+             rollback, `fsync`, `compact` and a full `validate` cause one. Run the backup again"
         );
         Ok(())
     }

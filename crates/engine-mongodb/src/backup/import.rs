@@ -130,7 +130,8 @@ impl Import {
                 let Some(seconds) = spec.get(TTL) else { continue };
                 let of = spec.get_str("name").map(|index| format!("the index {index} of "));
                 notes.push(format!(
-                    "the TTL of {}{}.{name} was left out, because it would delete restored documents; `collMod` sets {TTL} to {seconds} again",
+                    "the TTL of {}{}.{name} was left out, because it would delete restored \
+                     documents; `collMod` sets {TTL} to {seconds} again",
                     of.unwrap_or_default(),
                     self.database
                 ));

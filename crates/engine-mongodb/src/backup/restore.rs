@@ -131,7 +131,10 @@ impl Replayed {
             return Ok(());
         }
         for collection in stored_collections(connection).await? {
-            let is_its = |build: &bson::Document| matches!(build.get("collectionUUID"), Some(Bson::Binary(uuid)) if uuid.bytes == collection.uuid);
+            let is_its = |build: &bson::Document| match build.get("collectionUUID") {
+                Some(Bson::Binary(uuid)) => uuid.bytes == collection.uuid,
+                _ => false,
+            };
             if !builds.iter().any(is_its) {
                 continue;
             }

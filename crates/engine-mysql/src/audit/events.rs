@@ -75,7 +75,10 @@ impl EventAuditor {
             warnings.push(Condition::EventSchedulerDiffers.of(me).warning(
                 format!("`event_scheduler` was switched {here} on {me} only"),
                 format!("the next primary will {next} the scheduled events"),
-                format!("Run `sempre reload` on {me} to undo the change, or set `event_scheduler` for all members with `sempre config edit`."),
+                format!(
+                    "Run `sempre reload` on {me} to undo the change, or set `event_scheduler` for \
+                     all members with `sempre config edit`."
+                ),
             ));
         }
         Ok(())

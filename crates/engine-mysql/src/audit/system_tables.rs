@@ -60,7 +60,8 @@ async fn check(me: &MemberId, session: &mut Session) -> Result<Option<Warning>, 
             format!("{me} cannot read its system tables: {}", short_list(&damaged)),
             cause.to_string(),
             format!(
-                "If another member has intact tables, make it the primary and run `sempre reinit {me}`. Otherwise run `REPAIR LOCAL TABLE`, which can lose rows."
+                "If another member has intact tables, make it the primary and run `sempre reinit \
+                 {me}`. Otherwise run `REPAIR LOCAL TABLE`, which can lose rows."
             ),
         )
     }))

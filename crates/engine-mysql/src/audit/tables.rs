@@ -162,7 +162,8 @@ impl Survey {
                 format!("{member} lacks tables or rows that {me} has: {}", names(&found.confirmed)),
                 "they were written without the binary log, or their storage engine is not replicated or cloned",
                 format!(
-                    "If {me} is a standby, dump them there, and load the dump into the primary. Otherwise convert them to InnoDB and run `sempre reinit {member}`."
+                    "If {me} is a standby, dump them there, and load the dump into the primary. \
+                     Otherwise convert them to InnoDB and run `sempre reinit {member}`."
                 ),
             )
         };

@@ -64,7 +64,9 @@ mod tests {
                 Some(Hint::File("./d/t.ibd".into(), 5)),
             ),
             (
-                "9 [ERROR] [MY-011906] [InnoDB] Database page corruption on disk or a failed file read of page [page id: space=4, page number=6]. You may have to recover from a backup.",
+                "9 [ERROR] [MY-011906] [InnoDB] Database page corruption on disk or a failed file \
+                 read of page [page id: space=4, page number=6]. You may have to recover from a \
+                 backup.",
                 Some(Hint::Tablespace(4, 6)),
             ),
             (

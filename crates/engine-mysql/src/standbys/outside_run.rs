@@ -37,7 +37,8 @@ impl MysqlJob {
         }
         if self.record.pending_rollback().is_some_and(|accepted| accepted.member == *me) {
             let text = format!(
-                "{RAN_OUTSIDE}, and may have reused GTIDs; run `sempre reinit MEMBER` for each member whose data are newer than the snapshot"
+                "{RAN_OUTSIDE}, and may have reused GTIDs; run `sempre reinit MEMBER` for each \
+                 member whose data are newer than the snapshot"
             );
             instance.shared.repairs.report(RULE, text);
             return Ok(());

@@ -292,7 +292,10 @@ async fn add_definitions(member: &NdbMember, manifest: &mut Manifest) -> Result<
 
     if !manifest.definitions.inactive.is_empty() {
         let names = sample(manifest.definitions.inactive.iter().map(|it| &it.name));
-        manifest.notes.push(format!("the primary lacked these objects, so a restore does not create them: {names}; {MANIFEST} has their statements"));
+        manifest.notes.push(format!(
+            "the primary lacked these objects, so a restore does not create them: {names}; \
+             {MANIFEST} has their statements"
+        ));
     }
     if !manifest.definitions.local_tables.is_empty() {
         manifest.notes.push(format!(

@@ -204,7 +204,11 @@ impl BackupEngine for NdbBackup {
     }
 
     async fn check_in_place_target(&self, _: &Repository, _: &RecoveryTarget) -> Result<()> {
-        Err(Error::Refused("an NDB Cluster has no point-in-time recovery, and is not restored in place; create a new cluster with `sempre init --from-backup`".into()))
+        Err(Error::Refused(
+            "an NDB Cluster has no point-in-time recovery, and is not restored in place; create a \
+             new cluster with `sempre init --from-backup`"
+                .into(),
+        ))
     }
 
     async fn seed(&self, _: &EngineData, _: Arc<Progress>) -> Result<Seeded> {

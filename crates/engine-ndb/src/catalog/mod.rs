@@ -224,7 +224,8 @@ pub fn warnings(member: &NdbMember) -> Vec<Warning> {
         Condition::NdbObjectsNotCopied.of(me).warning(
             format!("some accounts or stored programs are not copied to or from {me}"),
             why,
-            "remove the cause, or drop the object on the primary, where you may have to create one of its name first; the agent keeps trying",
+            "remove the cause, or drop the object on the primary, where you may have to create one \
+             of its name first; the agent keeps trying",
         )
     });
     let mut all = Vec::from_iter(not_copied.into_iter().chain(saved::review_warning(member)));
@@ -233,9 +234,17 @@ pub fn warnings(member: &NdbMember) -> Vec<Warning> {
         let former = &place.member;
         if awaited & store::bit(id) != 0 && is_primary(member) && state.member(former).is_some() {
             all.push(Condition::NdbObjectsNotCopied.of_part(former, me).warning(
-                format!("{me} may lack the last changes of accounts and stored programs on {former}"),
-                format!("{former} was the primary, and did not hand them over; those of its last seconds, or of the time when its agent was down, may not be copied"),
-                format!("repeat any such REVOKE or DROP USER on {me}; the changes are copied when {former} returns, and lost if it is removed or reinitialized"),
+                format!(
+                    "{me} may lack the last changes of accounts and stored programs on {former}"
+                ),
+                format!(
+                    "{former} was the primary, and did not hand them over; those of its last \
+                     seconds, or of the time when its agent was down, may not be copied"
+                ),
+                format!(
+                    "repeat any such REVOKE or DROP USER on {me}; the changes are copied when \
+                     {former} returns, and lost if it is removed or reinitialized"
+                ),
             ));
         }
     }

@@ -200,7 +200,8 @@ impl Round<'_> {
             .into_iter()
             .partition(|key| key.0 == Kind::Triggers && !self.scan.objects.contains_key(key));
         self.keep_for_review(why, &undone)?;
-        let why = "these triggers were created again; NDB removed them because their table was altered, or a DROP TRIGGER just before the primary failed was not copied";
+        let why = "these triggers were created again; NDB removed them because their table was altered, \
+             or a DROP TRIGGER just before the primary failed was not copied";
         self.keep_for_review(why, &triggers)?;
         // A program can wait for a client's lock, and must not hold back an account.
         let (programs, others): (Vec<Key>, Vec<Key>) =
@@ -227,7 +228,8 @@ impl Round<'_> {
             store::finish(self.session, id).await?;
             if self.role == Role::Follower {
                 let text = format!(
-                    "{me} no longer has the files of a failed primary, so that primary's last changes of accounts and stored programs may be lost"
+                    "{me} no longer has the files of a failed primary, so that primary's last \
+                     changes of accounts and stored programs may be lost"
                 );
                 self.member.sql.shared.repairs.report("ndb", text);
             }

@@ -48,9 +48,13 @@ impl SlotNotes {
         }
         (!names.is_empty()).then(|| {
             Condition::LogicalSlotsNotReady.of(me).warning(
-                format!("logical slots would be lost if {me} became the primary: {}", names.join(", ")),
+                format!(
+                    "logical slots would be lost if {me} became the primary: {}",
+                    names.join(", ")
+                ),
                 reasons.join("; "),
-                "postpone a switchover or a rolling restart; if this persists, let the slot's consumer catch up, or drop the slot on the primary",
+                "postpone a switchover or a rolling restart; if this persists, let the slot's \
+                 consumer catch up, or drop the slot on the primary",
             )
         })
     }

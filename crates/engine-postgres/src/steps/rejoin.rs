@@ -55,7 +55,8 @@ impl PostgresJob {
         }
         ensure!(
             !self.instance().has_foreign_wal(),
-            "{me} keeps its data, because they are an old copy that ran outside sempre. Copy the data directory if you need its changes, and run `sempre reinit {me}`"
+            "{me} keeps its data, because they are an old copy that ran outside sempre. Copy the \
+             data directory if you need its changes, and run `sempre reinit {me}`"
         );
         let note = |text: String| Change::Note { rule: "rejoin".into(), text };
         let Divergence::At { lsn, bytes_discarded } = divergence else {
@@ -94,7 +95,8 @@ impl PostgresJob {
             self.keep_differing_data(&self.instance().me)?;
             tracing::warn!(%error, "the rewind failed; cloning instead");
             let text = format!(
-                "{me}: {bytes_discarded} bytes of diverged WAL from {lsn} {saved}; rewinding failed ({error}), so it is cloned again (generation {generation})"
+                "{me}: {bytes_discarded} bytes of diverged WAL from {lsn} {saved}; rewinding \
+                 failed ({error}), so it is cloned again (generation {generation})"
             );
             let mut done = self.clone_data(upstream, false).await?;
             done.propose.push(note(text));
@@ -160,7 +162,9 @@ impl PostgresJob {
             Ok(dir) => Ok(format!("saved in {}", dir.display())),
             Err(error) if is_given_up => Ok(format!("not saved: {error}")),
             Err(error) => bail!(
-                "{me} keeps its data, because only it has its changes after {fork}, and they could not be saved: {error}. Remove the cause; or copy the data directory, and run `sempre reinit {me}`"
+                "{me} keeps its data, because only it has its changes after {fork}, and they could \
+                 not be saved: {error}. Remove the cause; or copy the data directory, and run \
+                 `sempre reinit {me}`"
             ),
         }
     }

@@ -156,7 +156,12 @@ mod tests {
         let time = serde_json::to_string(&Time(jiff::Timestamp::UNIX_EPOCH)).unwrap();
         let id = format!("\"{}\"", "ab".repeat(32));
         for stored in [
-            r#"{"name":"f","type":"file","mode":420,"mtime":TIME,"atime":TIME,"ctime":TIME,"uid":0,"gid":0,"inode":1,"device_id":2,"size":3,"links":4,"extended_attributes":[{"name":"user.a","value":"/w=="},{"name":"user.b","value":""}],"content":[ID],"sparse":true}"#,
+            concat!(
+                r#"{"name":"f","type":"file","mode":420,"mtime":TIME,"atime":TIME,"ctime":TIME,"#,
+                r#""uid":0,"gid":0,"inode":1,"device_id":2,"size":3,"links":4,"extended_attributes":["#,
+                r#"{"name":"user.a","value":"/w=="},{"name":"user.b","value":""}],"#,
+                r#""content":[ID],"sparse":true}"#
+            ),
             r#"{"name":"empty","type":"file","content":[]}"#,
             r#"{"name":"d\\n","type":"dir","content":null,"subtree":ID}"#,
             r#"{"name":"l","type":"symlink","linktarget":"f","mode":1,"content":null}"#,

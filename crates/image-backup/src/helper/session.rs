@@ -172,7 +172,8 @@ fn freeze(
         let under = mounts::file_systems_under(&needed, &table);
         if let Some(mount) = mounts.iter().find(|mount| under.contains(&mount.file_system)) {
             return Err(Error::Refused(format!(
-                "the file system at {} is not frozen, because sempre, its database or its repository needs {}; back up a snapshot without `freeze`",
+                "the file system at {} is not frozen, because sempre, its database or its \
+                 repository needs {}; back up a snapshot without `freeze`",
                 mount.point.display(),
                 needed.display()
             )));

@@ -232,7 +232,9 @@ impl ClusterState {
                 };
                 if order.stage == Stage::Alone {
                     return Err(refused(format!(
-                        "the data of {} is being replaced and there is no primary, so the restore cannot be cancelled; choose another recovery target instead (`sempre restore --in-place --to-latest` restores everything in the repository)",
+                        "the data of {} is being replaced and there is no primary, so the restore \
+                         cannot be cancelled; choose another recovery target instead (`sempre \
+                         restore --in-place --to-latest` restores everything in the repository)",
                         order.member
                     )));
                 }

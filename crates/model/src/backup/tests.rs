@@ -87,9 +87,12 @@ fn jobs_of_each_kind_of_source_keep_their_stored_layout_and_event_texts() {
     assert_eq!(
         Vec::from_iter(events.chunks(5).map(|events| events[..4].join("; "))),
         [
-            "m1 started a backup to main; backup b to main completed on m1; m1 started a restore drill from main; restore drill from main failed: no",
-            "m1 started a backup of file set x; backup of file set x completed on m1: snapshot b; m1 started a restore drill of file set x; restore drill of file set x failed: no",
-            "m1 started a backup of image x; backup b of image x completed on m1; m1 started a restore drill of image x; restore drill of image x failed: no",
+            "m1 started a backup to main; backup b to main completed on m1; m1 started a restore \
+             drill from main; restore drill from main failed: no",
+            "m1 started a backup of file set x; backup of file set x completed on m1: snapshot b; \
+             m1 started a restore drill of file set x; restore drill of file set x failed: no",
+            "m1 started a backup of image x; backup b of image x completed on m1; m1 started a \
+             restore drill of image x; restore drill of image x failed: no",
         ]
     );
     let (backups, failed) = (&state.backups, Some(Err("no".to_owned())));

@@ -76,7 +76,8 @@ impl ClusterState {
         }
         if is_new && member.database_less() && self.ndb.groups == 0 && count == 3 {
             return Err(refused(
-                "the cluster has an odd number of data members (3), and NDB needs them in pairs; join the fourth before the witness, or remove one",
+                "the cluster has an odd number of data members (3), and NDB needs them in pairs; \
+                 join the fourth before the witness, or remove one",
             ));
         }
         self.take_place(member, is_new)?;
@@ -107,7 +108,9 @@ impl ClusterState {
             Some(place) if place.has_address_of(&new) => *place = new,
             Some(Place { member, host, port }) => {
                 return Err(refused(format!(
-                    "the NDB node of {member} is at {host}, port {port}, and the other nodes cannot learn another address while they run; give {name} the first address and the ports that {member} had"
+                    "the NDB node of {member} is at {host}, port {port}, and the other nodes \
+                     cannot learn another address while they run; give {name} the first address \
+                     and the ports that {member} had"
                 )));
             }
             None => {}
@@ -130,12 +133,15 @@ impl ClusterState {
             };
             if let Some(shared) = witness.and_then(shared) {
                 return Err(refused(format!(
-                    "{shared}, and the loss of the arbitrator together with a data node stops the cluster and loses commits; put the witness on a machine and in a zone of its own"
+                    "{shared}, and the loss of the arbitrator together with a data node stops the \
+                     cluster and loses commits; put the witness on a machine and in a zone of its \
+                     own"
                 )));
             }
             if let Some(shared) = all.get(partner(id) - 1).copied().flatten().and_then(shared) {
                 return Err(refused(format!(
-                    "{shared}, and would hold both copies of a node group; members are paired in the order in which they join, so join one from another machine and zone first"
+                    "{shared}, and would hold both copies of a node group; members are paired in \
+                     the order in which they join, so join one from another machine and zone first"
                 )));
             }
         }

@@ -149,7 +149,8 @@ impl Serialize for Policy {
 
 keys! {
     durability: Durability = Durability::Quorum, Choice(&["quorum", "sync", "async"]), level 1, Admin, DURABILITY,
-        "What a commit waits for: any `sync_count` standbys of the sync set (`quorum`), the first `sync_count` by priority (`sync`), or only the primary's disk (`async`)."
+        "What a commit waits for: any `sync_count` standbys of the sync set (`quorum`), the first \
+         `sync_count` by priority (`sync`), or only the primary's disk (`async`)."
     sync_count: usize = 1, Count, level 1, Admin, DURABILITY,
         "The number of standbys that must flush a commit before it is acknowledged."
     sync_spares: usize = 1, Count, level 1, Admin, DURABILITY,
@@ -157,9 +158,12 @@ keys! {
     strict: bool = false, Flag, level 1, Admin, DURABILITY,
         "Keep waiting for `sync_count` standbys when fewer are available. Writes then stop instead of continuing with fewer copies."
     sync_across_zones: bool = false, Flag, level 2, Admin, DURABILITY,
-        "Every commit waits for a standby outside the primary's [zone](../guides/zones.md), so that the loss of that zone loses no commit. While no such standby is available, commits wait in the primary's zone, or stop with `strict`."
+        "Every commit waits for a standby outside the primary's [zone](../guides/zones.md), so \
+         that the loss of that zone loses no commit. While no such standby is available, commits \
+         wait in the primary's zone, or stop with `strict`."
     max_lag_bytes: u64 = 1 << 20, Bytes, level 1, Admin, DURABILITY,
-        "With `durability=async`, the largest replication lag of a standby that an automatic failover promotes. Also the default lag limit of `/readiness`."
+        "With `durability=async`, the largest replication lag of a standby that an automatic \
+         failover promotes. Also the default lag limit of `/readiness`."
     heartbeat_ms: u64 = 150, Milliseconds, level 1, Admin, DETECTION,
         "The interval between heartbeats on each network path. At least 20 ms."
     detect_ms: u64 = 500, Milliseconds, level 1, Operator, DETECTION,
@@ -167,7 +171,8 @@ keys! {
     path_detect_ms: u64 = 300, Milliseconds, level 1, Operator, DETECTION,
         "A network path is down after this time without a heartbeat. At least two heartbeat intervals."
     lease_ttl_ms: u64 = 2_000, Milliseconds, level 1, Admin, LEASE,
-        "How long the primary may serve after one lease renewal. At least four heartbeat intervals plus `lease_margin_ms`, and at most 5 minutes."
+        "How long the primary may serve after one lease renewal. At least four heartbeat intervals \
+         plus `lease_margin_ms`, and at most 5 minutes."
     lease_margin_ms: u64 = 100, Milliseconds, level 1, Admin, LEASE,
         "How long before the lease expires the guard begins to kill the database. At least 20 ms."
     clock_drift_ppm: u64 = 1_000, PartsPerMillion, level 1, Admin, LEASE,
@@ -175,29 +180,40 @@ keys! {
     election_min_ms: u64 = 500, Milliseconds, level 1, Admin, LEASE,
         "The minimum Raft election timeout. At least two heartbeat intervals. A change takes effect immediately, without an election."
     election_max_ms: u64 = 1_000, Milliseconds, level 1, Admin, LEASE,
-        "The maximum Raft election timeout. More than `election_min_ms`, and at most 1 minute. It bounds the time in which the cluster state cannot change after the Raft leader is lost."
+        "The maximum Raft election timeout. More than `election_min_ms`, and at most 1 minute. It \
+         bounds the time in which the cluster state cannot change after the Raft leader is lost."
     hang_ms: u64 = 2_000, Milliseconds, level 1, Operator, DETECTION,
-        "A database that does not respond to a liveness query for this long is considered hung, and a hung primary is replaced. At least 500 ms."
+        "A database that does not respond to a liveness query for this long is considered hung, \
+         and a hung primary is replaced. At least 500 ms."
     sync_timeout_ms: u64 = 1_000, Milliseconds, level 1, Admin, DURABILITY,
         "A synchronous standby that is down or unreachable for this long is removed from the sync set."
     startup_grace_ms: u64 = 10_000, Milliseconds, level 1, Admin, FAILOVER,
         "How long the cluster waits for the last primary after all members have restarted."
     agent_restart_ms: u64 = 60_000, Milliseconds, level 2, Operator, FAILOVER,
-        "How long the primary keeps running after a planned stop of its agent. No failover happens in that time. At most 1 hour. With 0, the agent switches over before it stops."
+        "How long the primary keeps running after a planned stop of its agent. No failover happens \
+         in that time. At most 1 hour. With 0, the agent switches over before it stops."
     fast_promotion: bool = false, Flag, level 1, Admin, FAILOVER,
-        "Promote as soon as the sync set is fenced, without waiting for the old lease to expire. Until it expires, clients that still reach the old primary can read stale data. Requires `durability=quorum`."
+        "Promote as soon as the sync set is fenced, without waiting for the old lease to expire. \
+         Until it expires, clients that still reach the old primary can read stale data. Requires \
+         `durability=quorum`."
     on_crash: OnCrash = OnCrash::Auto, Choice(&["auto", "restart", "failover"]), level 1, Operator, FAILOVER,
-        "The response when only the primary's database process crashes: `restart` it in place, `failover` to a standby, or choose whichever is estimated to be faster (`auto`)."
+        "The response when only the primary's database process crashes: `restart` it in place, \
+         `failover` to a standby, or choose whichever is estimated to be faster (`auto`)."
     preferred_zone: String = String::new(), Zone, level 2, Operator, ZONES,
         "The [zone](../guides/zones.md) in which the primary should run. A failover prefers it after the zone of the failed primary."
     preferred_member: String = String::new(), Name, level 2, Operator, ZONES,
         "The member that should be the primary. It ranks before the other members of `preferred_zone`."
     failback_after_ms: u64 = 0, Milliseconds, level 2, Operator, ZONES,
-        "The primary returns to the preferred member or zone by a switchover once a member there has been healthy for this long. Each recent failback doubles the time. At least 1 second; 0 disables failback."
+        "The primary returns to the preferred member or zone by a switchover once a member there \
+         has been healthy for this long. Each recent failback doubles the time. At least 1 second; \
+         0 disables failback."
     drain_timeout_ms: u64 = 1_000, Milliseconds, level 1, Operator, SWITCHOVER,
         "How long sessions may finish their work while new transactions wait."
     switchover_wait_ms: SwitchoverWait = SwitchoverWait::default(), Milliseconds, level 4, Operator, SWITCHOVER,
-        "How long a switchover or a step of a rolling restart [waits](../guides/operations.md#long-transactions) for long transactions and for sessions that cannot migrate, before it is refused. With 0, it does not wait, and closes them after `drain_timeout_ms`."
+        "How long a switchover or a step of a rolling restart \
+         [waits](../guides/operations.md#long-transactions) for long transactions and for sessions \
+         that cannot migrate, before it is refused. With 0, it does not wait, and closes them \
+         after `drain_timeout_ms`."
     switchover_warm_up_ms: u64 = 15_000, Milliseconds, level 1, Operator, SWITCHOVER,
         "How long a switchover may wait while routers open connections to the target in advance. 0 disables the warm-up."
     switchover_max_lag_bytes: u64 = 16 << 20, Bytes, level 1, Operator, SWITCHOVER,
@@ -209,27 +225,40 @@ keys! {
     route_stale_reads: bool = true, Flag, level 1, Operator, ROUTING,
         "While there is no known primary, send read-only connections to standbys although their lag is unknown."
     write_anywhere: bool = false, Flag, level 1, Admin, ROUTING,
-        "Group topology and NDB Cluster only. Every member accepts writes on its database port, while the router still connects to the primary. If two concurrent transactions change the same rows, one fails."
+        "Group topology and NDB Cluster only. Every member accepts writes on its database port, \
+         while the router still connects to the primary. If two concurrent transactions change the \
+         same rows, one fails."
     route_hold_max: usize = 10_000, Count, level 1, Operator, ROUTING,
         "The maximum number of client connections that are held while there is no primary."
     route_hold_timeout_ms: u64 = 30_000, Milliseconds, level 1, Operator, ROUTING,
         "How long a client connection is held while there is no primary."
     client_tls: bool = false, Flag, level 1, Admin, ROUTING,
-        "Every router offers TLS, even if encrypted sessions then cannot migrate: a standalone router without a certificate passes TLS through to the database. Use it for MariaDB. For PostgreSQL, prefer `route_tls`."
+        "Every router offers TLS, even if encrypted sessions then cannot migrate: a standalone \
+         router without a certificate passes TLS through to the database. Use it for MariaDB. For \
+         PostgreSQL, prefer `route_tls`."
     route_tls: bool = false, Flag, level 2, Admin, ROUTING,
-        "PostgreSQL only. A router offers TLS if it can end TLS itself, so that encrypted sessions migrate. If the database has a certificate of yours, members present that one. `sempre init` turns it on unless it is given `client_tls`."
+        "PostgreSQL only. A router offers TLS if it can end TLS itself, so that encrypted sessions \
+         migrate. If the database has a certificate of yours, members present that one. `sempre \
+         init` turns it on unless it is given `client_tls`."
     slot_max_wal_bytes: u64 = 16 << 30, Bytes, level 1, Admin, SLOTS,
         "The maximum amount of WAL that a replication slot may retain. 0 means no limit."
     logical_slots: bool = true, Flag, level 1, Admin, SLOTS,
-        "With `wal_level = logical`, standbys keep copies of the primary's logical replication slots, so that consumers continue after a failover or switchover. PostgreSQL 17 and later synchronize slots created with `failover` regardless of this key."
+        "With `wal_level = logical`, standbys keep copies of the primary's logical replication \
+         slots, so that consumers continue after a failover or switchover. PostgreSQL 17 and later \
+         synchronize slots created with `failover` regardless of this key."
     physical_slots: String = String::new(), Names, level 2, Admin, SLOTS,
-        "PostgreSQL only. The physical replication slots of your own consumers, such as `pg_receivewal`, that [survive a failover or switchover](../guides/replication-slots.md#physical-slots). At most 10."
+        "PostgreSQL only. The physical replication slots of your own consumers, such as \
+         `pg_receivewal`, that [survive a failover or \
+         switchover](../guides/replication-slots.md#physical-slots). At most 10."
     archive_in_sync_set: bool = false, Flag, level 1, Admin, ARCHIVING,
-        "When fewer than `sync_count` standbys are available, commits wait for backup repositories in their place. Those commits survive the loss of every database."
+        "When fewer than `sync_count` standbys are available, commits wait for backup repositories \
+         in their place. Those commits survive the loss of every database."
     archive_flush_interval_ms: u64 = 1_000, Milliseconds, level 2, Admin, ARCHIVING,
-        "The minimum interval between writes of the log to an S3 repository while no commit waits for the repository. At most 1 minute. With 0, the log is written after every commit."
+        "The minimum interval between writes of the log to an S3 repository while no commit waits \
+         for the repository. At most 1 minute. With 0, the log is written after every commit."
     recover_from_backup: bool = false, Flag, level 1, Admin, ARCHIVING,
-        "When the primary is lost and no standby is left, a member without data restores from a repository in the sync set and becomes primary."
+        "When the primary is lost and no standby is left, a member without data restores from a \
+         repository in the sync set and becomes primary."
     recover_from_backup_after_ms: u64 = 10_000, Milliseconds, level 1, Admin, ARCHIVING,
         "How long the cluster waits for the last primary before `recover_from_backup` applies."
     backup_interval_ms: u64 = 0, Milliseconds, level 1, Admin, BACKUPS,
@@ -237,7 +266,9 @@ keys! {
     backup_max_bytes_per_s: u64 = 0, Bytes, level 1, Operator, BACKUPS,
         "The maximum number of bytes that a base backup or file backup reads per second. 0 means no limit."
     backup_threads: u64 = 0, Count, level 3, Operator, BACKUPS,
-        "The number of [threads](../guides/backup.md#base-backups) of a backup, a scheduled drill or a seeding, at most 64. Each needs up to 40 MB of memory. 0 means a quarter of the member's CPUs, from 2 to 4."
+        "The number of [threads](../guides/backup.md#base-backups) of a backup, a scheduled drill \
+         or a seeding, at most 64. Each needs up to 40 MB of memory. 0 means a quarter of the \
+         member's CPUs, from 2 to 4."
     backup_refuse_wrong_pages: bool = false, Flag, level 1, Admin, BACKUPS,
         "Fail a base backup if a page has a wrong checksum. Otherwise the backup completes and raises an alarm."
     backup_keep_last: u32 = 0, Count, level 1, Admin, RETENTION,
@@ -255,15 +286,21 @@ keys! {
     backup_window_ms: u64 = 0, Milliseconds, level 1, Admin, RETENTION,
         "The window for point-in-time recovery. All backups within it are kept, and so is the last backup before it."
     backup_old_wal: OldWal = OldWal::Auto, Choice(&["auto", "keep", "remove"]), level 3, Admin, RETENTION,
-        "Whether to `keep` or `remove` the [log between backups](../guides/backup.md#retention) that are older than the recovery window. `auto` keeps it only in a repository that a release before 0.3.0 created."
+        "Whether to `keep` or `remove` the [log between backups](../guides/backup.md#retention) \
+         that are older than the recovery window. `auto` keeps it only in a repository that a \
+         release before 0.3.0 created."
     backup_rpo_ms: u64 = 0, Milliseconds, level 1, Admin, BACKUPS,
         "The recovery point objective (RPO). `sempre status` warns when commits older than this are in no repository. 0 means no objective."
     backup_rto_ms: u64 = 0, Milliseconds, level 1, Admin, BACKUPS,
         "The recovery time objective (RTO). `sempre status` warns when the last restore drill took longer. 0 means no objective."
     drill_interval_ms: u64 = 0, Milliseconds, level 1, Admin, BACKUPS,
-        "The interval between scheduled restore drills from each repository. A member other than the primary runs the drill if possible, and its duration is recorded. 0 disables the schedule."
+        "The interval between scheduled restore drills from each repository. A member other than \
+         the primary runs the drill if possible, and its duration is recorded. 0 disables the \
+         schedule."
     compare_interval_ms: u64 = 0, Milliseconds, level 3, Operator, DURABILITY,
-        "The interval between scheduled [comparisons of the members' data](../guides/divergence.md#comparing-the-members). With 0, only PostgreSQL is compared, once in each period of the scheduled scrubs."
+        "The interval between scheduled [comparisons of the members' \
+         data](../guides/divergence.md#comparing-the-members). With 0, only PostgreSQL is \
+         compared, once in each period of the scheduled scrubs."
     backup_schedule: String = String::new(), Cron, level 3, Admin, BACKUPS,
         "The [times](../guides/backup.md#schedules) of backups in cron syntax, such as `0 2 * * *`. It replaces `backup_interval_ms`."
     drill_schedule: String = String::new(), Cron, level 3, Admin, BACKUPS,
@@ -277,13 +314,18 @@ keys! {
     backup_retention: String = String::new(), Retention, level 3, Admin, RETENTION,
         "The retention of single repositories, file sets and images, such as `offsite daily=30; files:etc last=5`."
     virtual_ips: VirtualIps = VirtualIps::default(), Addresses, level 2, Admin, ROUTING,
-        "The [virtual IPs](../guides/routing.md#virtual-ip) on which one member's routing ports answer, such as `10.0.0.100/24,fd00::100/64`. At most one per network, and 8 in all."
+        "The [virtual IPs](../guides/routing.md#virtual-ip) on which one member's routing ports \
+         answer, such as `10.0.0.100/24,fd00::100/64`. At most one per network, and 8 in all."
     virtual_ip_follows_primary: bool = false, Flag, level 2, Operator, ROUTING,
         "Move the virtual IPs to the primary whenever it can hold them. A switchover then ends the sessions that use them."
     restrict_anonymous_reads: bool = false, Flag, level 3, Admin, ACCESS,
-        "Without a [token](../guides/security.md#anonymous-reads), the REST port answers only health checks and metrics. A standalone PostgreSQL router then needs `--token-file`. `sempre setup` turns it on."
+        "Without a [token](../guides/security.md#anonymous-reads), the REST port answers only \
+         health checks and metrics. A standalone PostgreSQL router then needs `--token-file`. \
+         `sempre setup` turns it on."
     scrub_interval_ms: u64 = 7 * 86_400_000, Milliseconds, level 4, Operator, DURABILITY,
-        "The interval between scheduled [scrubs](../guides/divergence.md#damaged-pages) of each member. The members take turns. 0 disables the schedule, and with it the default comparison of PostgreSQL members."
+        "The interval between scheduled [scrubs](../guides/divergence.md#damaged-pages) of each \
+         member. The members take turns. 0 disables the schedule, and with it the default \
+         comparison of PostgreSQL members."
     scrub_schedule: String = String::new(), Cron, level 4, Operator, DURABILITY,
         "The times at which all members begin a scrub. It replaces `scrub_interval_ms`."
     scrub_max_bytes_per_s: u64 = 16 << 20, Bytes, level 4, Operator, DURABILITY,

@@ -78,7 +78,10 @@ const DURABLE: (&str, &str) = ("innodb_flush_log_at_trx_commit", "3");
 /// The account tables use Aria. A full dump drops them on all members, so its rows must reach all.
 const REPLICATE_ARIA: (&str, &str) = ("wsrep_mode", "REPLICATE_ARIA");
 /// The files that an SST keeps in the data directory.
-const KEPT: &str = r".*\.pem$\|.*galera\.cache$\|.*sst_in_progress$\|.*\.sst$\|.*grastate\.dat$\|.*\.log$\|.*sempre\.json$\|.*/\.sempre-old$";
+const KEPT: &str = concat!(
+    r".*\.pem$\|.*galera\.cache$\|.*sst_in_progress$\|.*\.sst$\|.*grastate\.dat$\|",
+    r".*\.log$\|.*sempre\.json$\|.*/\.sempre-old$"
+);
 
 /// The position of a Galera server.
 #[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]

@@ -9,7 +9,8 @@ use crate::{
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeSet, fmt};
 
-const OF_USERS: &str = "FROM information_schema.TABLES WHERE TABLE_SCHEMA NOT IN ('mysql', 'information_schema', 'performance_schema', 'sys')";
+const OF_USERS: &str = "FROM information_schema.TABLES WHERE TABLE_SCHEMA NOT IN ('mysql', 'information_schema', \
+     'performance_schema', 'sys')";
 /// The storage engines whose rows are on another server, in other tables, or nowhere.
 const WITHOUT_ROWS: [&str; 8] =
     ["", "BLACKHOLE", "CONNECT", "FEDERATED", "MRG_MYISAM", "S3", "SPHINX", "SPIDER"];

@@ -59,7 +59,8 @@ impl Instance {
         let copies = entries.filter(|e| e.file_name().to_string_lossy().starts_with(PREFIX));
         if copies.count() >= COPIES_MAX {
             return Err(Error::InvalidState(format!(
-                "{} already has {COPIES_MAX} saved copies; remove the cause of the repeated clones, such as a MEMORY table, and then delete a copy",
+                "{} already has {COPIES_MAX} saved copies; remove the cause of the repeated \
+                 clones, such as a MEMORY table, and then delete a copy",
                 salvage.display()
             )));
         }

@@ -243,7 +243,8 @@ fn connections_of(users: &[String]) -> String {
 }
 
 /// The `FROM` clause that selects client connections.
-pub(crate) const OF_CLIENTS: &str = "FROM information_schema.PROCESSLIST WHERE USER NOT LIKE 'sempre\\_%sync\\_%' AND USER NOT IN ('sempre', 'system user', 'event_scheduler')";
+pub(crate) const OF_CLIENTS: &str = "FROM information_schema.PROCESSLIST WHERE USER NOT LIKE 'sempre\\_%sync\\_%' AND USER NOT IN \
+     ('sempre', 'system user', 'event_scheduler')";
 
 impl Instance {
     /// Promotes a standby that has applied its relay log to the primary of `generation`. Clients

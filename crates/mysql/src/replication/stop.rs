@@ -16,7 +16,8 @@ const INTERRUPT_INTERVAL: Duration = Duration::from_millis(20);
 const INTERRUPT: i32 = 33;
 
 /// MySQL's coordinator thread, once it has no more transactions for its workers.
-const COORDINATOR: &str = "SELECT ID FROM information_schema.PROCESSLIST WHERE USER = 'system user' AND STATE LIKE 'Replica has read all relay log%'";
+const COORDINATOR: &str = "SELECT ID FROM information_schema.PROCESSLIST WHERE USER = 'system user' AND STATE LIKE \
+     'Replica has read all relay log%'";
 /// The time limit for the workers to roll back a partial transaction. The step is then retried.
 const STOP_TIMEOUT: Duration = Duration::from_secs(30);
 /// The polling interval.

@@ -33,7 +33,8 @@ const MYSQL: Requirements = Requirements {
     variable: "SEMPRE_MYSQL_BIN",
     oldest: (8, 4),
     programs: &["mysqld", "mysqlbinlog"],
-    packages: "install MySQL's official packages (or mysql-server-core and mysql-client-core on Ubuntu 25.10 and Debian unstable), or set `bin_dir` in `[mysql]`",
+    packages: "install MySQL's official packages (or mysql-server-core and mysql-client-core on Ubuntu \
+         25.10 and Debian unstable), or set `bin_dir` in `[mysql]`",
 };
 
 /// The prefixes of the environment variables that the programs read.

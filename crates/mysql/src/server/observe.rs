@@ -44,9 +44,11 @@ fn heartbeats(flavour: Flavour) -> &'static str {
     }
 }
 /// The numbers of acknowledged commits, waiting commits and semi-synchronous standbys.
-const COMMITS: &str = "SHOW GLOBAL STATUS WHERE Variable_name IN ('Rpl_semi_sync_master_yes_tx', 'Rpl_semi_sync_master_wait_sessions', 'Rpl_semi_sync_master_clients')";
+const COMMITS: &str = "SHOW GLOBAL STATUS WHERE Variable_name IN ('Rpl_semi_sync_master_yes_tx', \
+     'Rpl_semi_sync_master_wait_sessions', 'Rpl_semi_sync_master_clients')";
 /// The commit time on the primary of the last transaction that MySQL applied, ms since 1970.
-const LAST_COMMIT: &str = "SELECT FLOOR(1000 * UNIX_TIMESTAMP(MAX(LAST_APPLIED_TRANSACTION_ORIGINAL_COMMIT_TIMESTAMP))) FROM performance_schema.replication_applier_status_by_worker";
+const LAST_COMMIT: &str = "SELECT FLOOR(1000 * UNIX_TIMESTAMP(MAX(LAST_APPLIED_TRANSACTION_ORIGINAL_COMMIT_TIMESTAMP))) \
+     FROM performance_schema.replication_applier_status_by_worker";
 /// The connected standbys.
 const RECEIVERS: &str =
     "SELECT USER, HOST FROM information_schema.PROCESSLIST WHERE COMMAND LIKE 'Binlog Dump%'";
@@ -168,9 +170,11 @@ impl Watch {
             let id = self.instance.standby_id();
             self.session.run([format!("SET GLOBAL server_id = {id}")]).await?;
             tracing::error!(
-                "restored the changed `server_id` of this standby. A standby skips events with its own id, so it may lack rows; clone it again with `sempre reinit MEMBER`"
+                "restored the changed `server_id` of this standby. A standby skips events with its \
+                 own id, so it may lack rows; clone it again with `sempre reinit MEMBER`"
             );
-            let text = "`server_id` of this standby was changed and has been set back; the standby may lack rows, so clone it again with `sempre reinit MEMBER`";
+            let text = "`server_id` of this standby was changed and has been set back; the standby may \
+                 lack rows, so clone it again with `sempre reinit MEMBER`";
             self.session.repairs().report("restore-setting", text.into());
             writes = false;
         }

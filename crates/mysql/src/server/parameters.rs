@@ -106,7 +106,8 @@ pub fn check_parameter(name: &str, value: &str) -> std::result::Result<(), Strin
     }
     if is_data_path(name) {
         return Err(format!(
-            "`{name}` puts data outside the data directory, which a clone does not reproduce; mount the volume inside the data directory instead"
+            "`{name}` puts data outside the data directory, which a clone does not reproduce; \
+             mount the volume inside the data directory instead"
         ));
     }
     if value.contains(['\n', '\r']) {
@@ -164,7 +165,8 @@ impl Session {
             }
             if lacks_directory(self.flavour, name, value) {
                 let why = format!(
-                    "the directory {value} does not exist, so the server reads and writes no files for clients; create it, and restart the member"
+                    "the directory {value} does not exist, so the server reads and writes no files \
+                     for clients; create it, and restart the member"
                 );
                 outcome.refused.push((name.clone(), why));
                 continue;

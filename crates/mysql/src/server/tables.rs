@@ -20,12 +20,20 @@ const FIRST_AFTER: Duration = Duration::from_secs(3);
 const NAMED_MAX: usize = 5;
 
 /// The number of user tables.
-const COUNT: &str = "SELECT COUNT(*) FROM information_schema.TABLES WHERE TABLE_SCHEMA NOT IN ('mysql', 'information_schema', 'performance_schema', 'sys')";
+const COUNT: &str = "SELECT COUNT(*) FROM information_schema.TABLES WHERE TABLE_SCHEMA NOT IN ('mysql', \
+     'information_schema', 'performance_schema', 'sys')";
 /// User tables of storage engines without transactions.
-const OTHER_ENGINES: &str = "SELECT CONCAT(TABLE_SCHEMA, '.', TABLE_NAME) FROM information_schema.TABLES WHERE TABLE_TYPE = 'BASE TABLE' AND TABLE_SCHEMA NOT IN ('mysql', 'information_schema', 'performance_schema', 'sys') AND ENGINE <> 'InnoDB' ORDER BY 1 LIMIT 6";
+const OTHER_ENGINES: &str = "SELECT CONCAT(TABLE_SCHEMA, '.', TABLE_NAME) FROM information_schema.TABLES WHERE TABLE_TYPE \
+     = 'BASE TABLE' AND TABLE_SCHEMA NOT IN ('mysql', 'information_schema', 'performance_schema', \
+     'sys') AND ENGINE <> 'InnoDB' ORDER BY 1 LIMIT 6";
 /// The same, and tables without a primary key, which a group needs. MariaDB would join the two lists
 /// without an index.
-const UNSUPPORTED_IN_GROUP: &str = "SELECT MIN(name) FROM (SELECT CONCAT(TABLE_SCHEMA, '.', TABLE_NAME) AS name, IF(ENGINE = 'InnoDB', 1, 2) AS faults FROM information_schema.TABLES WHERE TABLE_TYPE = 'BASE TABLE' AND TABLE_SCHEMA NOT IN ('mysql', 'information_schema', 'performance_schema', 'sys') UNION ALL SELECT CONCAT(TABLE_SCHEMA, '.', TABLE_NAME), -1 FROM information_schema.TABLE_CONSTRAINTS WHERE CONSTRAINT_TYPE = 'PRIMARY KEY') t GROUP BY HEX(name) HAVING SUM(faults) > 0 ORDER BY 1 LIMIT 6";
+const UNSUPPORTED_IN_GROUP: &str = "SELECT MIN(name) FROM (SELECT CONCAT(TABLE_SCHEMA, '.', TABLE_NAME) AS name, IF(ENGINE = \
+     'InnoDB', 1, 2) AS faults FROM information_schema.TABLES WHERE TABLE_TYPE = 'BASE TABLE' AND \
+     TABLE_SCHEMA NOT IN ('mysql', 'information_schema', 'performance_schema', 'sys') UNION ALL \
+     SELECT CONCAT(TABLE_SCHEMA, '.', TABLE_NAME), -1 FROM information_schema.TABLE_CONSTRAINTS \
+     WHERE CONSTRAINT_TYPE = 'PRIMARY KEY') t GROUP BY HEX(name) HAVING SUM(faults) > 0 ORDER BY 1 \
+     LIMIT 6";
 
 /// Scans for unsupported tables in a task of its own, because a scan of many tables takes long.
 pub struct Tables {

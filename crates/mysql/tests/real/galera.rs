@@ -11,7 +11,8 @@ use std::{
 };
 
 /// The state file that Galera writes before DDL.
-const NOTHING: &str = "# GALERA saved state\nversion: 2.1\nuuid:    00000000-0000-0000-0000-000000000000\nseqno:   -1\nsafe_to_bootstrap: 0\n";
+const NOTHING: &str = "# GALERA saved state\nversion: 2.1\nuuid:    00000000-0000-0000-0000-000000000000\nseqno:   \
+     -1\nsafe_to_bootstrap: 0\n";
 
 /// The settings of a single-member group.
 fn alone(instance: &Instance) -> GroupSettings {

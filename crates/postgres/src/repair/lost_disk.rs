@@ -117,7 +117,9 @@ impl Instance {
             ));
         }
         (!note.disk.is_replaced_by(&now)).then(|| {
-            "which belongs to data of this member that was moved or removed: empty the directory if that data is no longer needed".to_owned()
+            "which belongs to data of this member that was moved or removed: empty the directory \
+             if that data is no longer needed"
+                .to_owned()
         })
     }
 }

@@ -108,7 +108,9 @@ impl Installation {
             return Ok(self);
         }
         let why = format!(
-            "sempre was not tested with PostgreSQL {major}; to run it anyway, set `allow_untested_version = {major}` in `[postgres]`, but this release cannot restore its backups"
+            "sempre was not tested with PostgreSQL {major}; to run it anyway, set \
+             `allow_untested_version = {major}` in `[postgres]`, but this release cannot restore \
+             its backups"
         );
         Err(Error::BadInstallation { bin_dir: self.bin_dir, why })
     }

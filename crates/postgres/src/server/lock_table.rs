@@ -37,7 +37,8 @@ impl Instance {
             .or_else(|| of_cluster.map(|(_, value)| value.clone()))
             .or_else(|| self.own_parameters().remove(NAME))?;
         Some(format!(
-            "{NAME} is set to {value}, which holds half as many locks in PostgreSQL {major}; double it before the upgrade, unless you have done so"
+            "{NAME} is set to {value}, which holds half as many locks in PostgreSQL {major}; \
+             double it before the upgrade, unless you have done so"
         ))
     }
 

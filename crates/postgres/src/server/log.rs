@@ -117,7 +117,11 @@ impl Instance {
         let is_usable =
             existing.is_dir() && access(existing, Access::WRITE_OK | Access::EXEC_OK).is_ok();
         (!is_usable).then(|| {
-            format!("log_directory {} is not a directory in which the server can write; create it for the server's system user", dir.display())
+            format!(
+                "log_directory {} is not a directory in which the server can write; create it for \
+                 the server's system user",
+                dir.display()
+            )
         })
     }
 

@@ -25,7 +25,8 @@ const RELATIONS: &str = "SELECT format('%I.%s', current_database(), c.oid::regcl
         WHERE c.relkind = 'S' AND classid = 'pg_class'::regclass AND objid = c.oid \
         AND refclassid = classid AND t.relpersistence = 'u') ORDER BY 1";
 
-const REMEDY: &str = "run `ALTER TABLE ... SET LOGGED`, or put `sempre:disposable` into the comment of an object whose contents may be lost";
+const REMEDY: &str = "run `ALTER TABLE ... SET LOGGED`, or put `sempre:disposable` into the comment of an object \
+     whose contents may be lost";
 
 fn object(kind: &str, name: String) -> Unreplicated {
     Unreplicated { survives_restart: true, ..Unreplicated::new(kind, name, REMEDY) }

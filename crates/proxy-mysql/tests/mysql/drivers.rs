@@ -76,7 +76,8 @@ const authPlugins = { caching_sha2_password: mysql.authPlugins.caching_sha2_pass
 const conn = mysql.createConnection({ host: '127.0.0.1', port: process.env.PORT, user: 'open', password: 'secret', authPlugins });
 conn.query('select @@report_host h', (error, rows) => { console.log(error ?? rows[0].h); conn.end(); });";
     // It ends after a migration, for which the router has to log in again.
-    const FETCHES: &str = "const options = { host: '127.0.0.1', port: process.env.PORT, user: 'open', password: 'secret', allowPublicKeyRetrieval: true };
+    const FETCHES: &str = "const options = \
+         { host: '127.0.0.1', port: process.env.PORT, user: 'open', password: 'secret', allowPublicKeyRetrieval: true };
 const conn = require('mysql2').createConnection(options);
 const ask = () => conn.query('select connection_id() id, @@report_host h', (error, rows) => {
   if (!error && rows[0].id === conn.threadId) return setTimeout(ask, 10);

@@ -276,7 +276,8 @@ fn no_way(rule: &Rule, router: IpAddr) -> ErrorResponse {
         format!(
             "The server sees the router's address {router}, for which it has a different rule."
         ),
-        "Give the router's address a rule with the same method and options. Other clients cannot use that rule through routing. The method ident needs a direct connection.",
+        "Give the router's address a rule with the same method and options. Other clients cannot \
+         use that rule through routing. The method ident needs a direct connection.",
     )
 }
 

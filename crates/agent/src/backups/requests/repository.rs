@@ -13,7 +13,8 @@ use sempre_model::{
     command::Change,
 };
 
-const SCHEDULES_CONTINUE: &str = "the schedules continue, and an overdue backup starts now. If the files are not back by then, restore them with the --snapshot of the lost machine";
+const SCHEDULES_CONTINUE: &str = "the schedules continue, and an overdue backup starts now. If the files are not back by then, \
+     restore them with the --snapshot of the lost machine";
 
 /// Whether two stores are at the same location. A directory may be named with or without its member.
 fn is_same_place(a: &StoreAt, b: &StoreAt) -> bool {

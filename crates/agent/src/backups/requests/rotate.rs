@@ -55,7 +55,8 @@ impl BackupRequestHandler {
         }
         self.propose(BackupChange::Rotated { repository, key: next.clone() }).await?;
         let location = RepositoryLocation { key: next, next_key: None, ..known };
-        let warning = "the other site is unreachable or runs an older sempre; if it uses this repository, detach it there, and attach it with the new key";
+        let warning = "the other site is unreachable or runs an older sempre; if it uses this repository, \
+             detach it there, and attach it with the new key";
         respond(RepositoryKey { location, warning: answer.is_none().then(|| warning.into()) })
     }
 }

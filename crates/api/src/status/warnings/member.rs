@@ -100,7 +100,8 @@ pub(super) fn members(
                 it.kind == Kind::Reinit && !it.mandatory && it.member.as_ref() == Some(name)
             }) {
                 Some(operation) if !status.has_writable_source() => format!(
-                    "there is no primary to clone; if the data of {name} are good, run `sempre operations --cancel {id}`, so that it can be promoted",
+                    "there is no primary to clone; if the data of {name} are good, run `sempre \
+                     operations --cancel {id}`, so that it can be promoted",
                     id = operation.id
                 ),
                 _ => pending::reinit(snapshot, name).unwrap_or_else(|| "wait".into()),
@@ -152,7 +153,8 @@ fn database_warnings(
         ProcessState::Failing(why) => found.push(Condition::DatabaseDoesNotStart.of(name).warning(
             format!("the database of {name} does not start"),
             why.clone(),
-            match snapshot.observation(name).and_then(|seen| seen.diagnostics().failure_code).filter(|code| *code != codes::DATABASE_DOES_NOT_START) {
+            match snapshot.observation(name).and_then(|seen| seen.diagnostics().failure_code)
+                .filter(|code| *code != codes::DATABASE_DOES_NOT_START) {
                 Some(code) => code.entry().next.to_owned(),
                 None if !status.has_writable_source() => format!(
                     "fix the error and {}; keep its data, which may be the best copy",

@@ -72,7 +72,8 @@ impl Catalog {
     pub async fn read(session: &mut Session, database: &str, table: Option<&str>) -> Result<Self> {
         let missing = |what: String| {
             Error::Refused(format!(
-                "{what} did not exist at the recovery target. Check the name, or choose another target; `sempre backup find` lists what was dropped"
+                "{what} did not exist at the recovery target. Check the name, or choose another \
+                 target; `sempre backup find` lists what was dropped"
             ))
         };
         if !exists(session, &format!("DATABASE {}", identifier(database))).await? {

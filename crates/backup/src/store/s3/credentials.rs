@@ -126,7 +126,11 @@ impl Credentials {
                 && has("AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE");
         let disabled = values.get("AWS_EC2_METADATA_DISABLED");
         if !is_named && disabled.is_some_and(|value| value.eq_ignore_ascii_case("true")) {
-            return Err("the environment names no credentials, and AWS_EC2_METADATA_DISABLED is set; set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY".to_owned());
+            return Err(
+                "the environment names no credentials, and AWS_EC2_METADATA_DISABLED is set; set \
+                 AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY"
+                    .to_owned(),
+            );
         }
         let known = VARIABLES.iter().filter_map(|(name, key)| Some((*key, values.get(*name)?)));
         Ok(known.fold(builder, |builder, (key, value)| match key {

@@ -71,7 +71,9 @@ impl S3 {
         let fault = tokio::time::timeout(CHECK_TIMEOUT, self.lifecycle_fault(is_copy)).await;
         let fault = fault.ok()?.ok()??;
         Some(format!(
-            "{} has versioning, but {fault}. It needs a rule for the prefix \"{}\" with NoncurrentVersionExpiration and ExpiredObjectDeleteMarker. In Backblaze B2, choose \"Keep only the last version of the file\"",
+            "{} has versioning, but {fault}. It needs a rule for the prefix \"{}\" with \
+             NoncurrentVersionExpiration and ExpiredObjectDeleteMarker. In Backblaze B2, choose \
+             \"Keep only the last version of the file\"",
             self.name, self.prefix
         ))
     }

@@ -164,7 +164,10 @@ impl S3 {
                 return Err(self.lacks_conditions());
             }
             Err(Error::Store { why, .. }) if PATH_FORBIDDEN.iter().any(|it| why.contains(it)) => {
-                let why = "the store needs the bucket in the host name, which sempre supports only for Alibaba OSS (oss-REGION.aliyuncs.com) and Tencent COS (cos.REGION.myqcloud.com). Name such an endpoint with --s3-endpoint, or allow path-style requests in the store";
+                let why = "the store needs the bucket in the host name, which sempre supports only for \
+                     Alibaba OSS (oss-REGION.aliyuncs.com) and Tencent COS \
+                     (cos.REGION.myqcloud.com). Name such an endpoint with --s3-endpoint, or allow \
+                     path-style requests in the store";
                 return Err(Error::store("write", &key, &self.name, why));
             }
             put => put?,
@@ -183,7 +186,9 @@ impl S3 {
 
     fn lacks_conditions(&self) -> Error {
         Error::Refused(format!(
-            "{} cannot be used: it does not support conditional writes (If-None-Match), so one writer could overwrite another's objects. It can hold a copy (--copy-of). For Google Cloud Storage, use --gcs",
+            "{} cannot be used: it does not support conditional writes (If-None-Match), so one \
+             writer could overwrite another's objects. It can hold a copy (--copy-of). For Google \
+             Cloud Storage, use --gcs",
             self.name
         ))
     }

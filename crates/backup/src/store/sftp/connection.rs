@@ -102,7 +102,9 @@ impl Connection {
             .replace(['\r', '\n'], " ");
         Err(if printed.contains("Host key verification failed") {
             io::Error::other(
-                "the server's host key is not the expected one, so nothing was sent. If it has changed on purpose, name the new one with --sftp-host-key of `sempre backup credentials`",
+                "the server's host key is not the expected one, so nothing was sent. If it has \
+                 changed on purpose, name the new one with --sftp-host-key of `sempre backup \
+                 credentials`",
             )
         } else if printed.contains("Permission denied") {
             io::Error::other(format!(

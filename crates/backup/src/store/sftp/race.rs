@@ -14,7 +14,8 @@ use russh_sftp::{
 
 /// The number of names for which two sessions race.
 const RACES: usize = 32;
-const NO_LINKS: &str = "its file system has no hard links, so two writers could both create the same file. Choose a directory on another file system";
+const NO_LINKS: &str = "its file system has no hard links, so two writers could both create the same file. Choose a \
+     directory on another file system";
 const TWO_WINNERS: &str = "two writers could both create the same file in a test of its rename";
 
 /// Returns why two writers can both succeed, if they can. The names of the test files begin with

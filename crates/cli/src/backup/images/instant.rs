@@ -55,7 +55,8 @@ pub async fn serve(
         }
         if is_new {
             notice(&format!(
-                "{shown} is in use; it is removed when its guest has stopped and its loop devices are detached. A second Ctrl-C removes it immediately"
+                "{shown} is in use; it is removed when its guest has stopped and its loop devices \
+                 are detached. A second Ctrl-C removes it immediately"
             ));
         }
     }

@@ -129,7 +129,8 @@ async fn first_boot(
     backups: &FileBackups,
 ) -> (FirstBoot, &'static str) {
     if backups.engine().has_database() {
-        let next = "The system has neither its member nor its database. Run `sempre remove NAME` on another member, and here `sempre setup --join TOKEN`.";
+        let next = "The system has neither its member nor its database. Run `sempre remove NAME` on \
+             another member, and here `sempre setup --join TOKEN`.";
         return (FirstBoot::Nothing, next);
     }
     if how.copy {
@@ -146,7 +147,8 @@ async fn first_boot(
         (StoreAt::Folder(_), Some(original)) if !is_copy => StoreAt::Folder(original.clone()),
         // Its path in the restored system is not known.
         (StoreAt::Folder(_), _) => {
-            let next = "The system has no member yet. Mount the disk of the repository in it, and run `sempre setup --engine none --take-over KEY_FILE --backup-dir DIR`.";
+            let next = "The system has no member yet. Mount the disk of the repository in it, and run \
+                 `sempre setup --engine none --take-over KEY_FILE --backup-dir DIR`.";
             return (FirstBoot::Nothing, next);
         }
         (store, _) => store.clone(),

@@ -81,7 +81,8 @@ pub async fn run(global: &GlobalOptions, client: &Client, task: HbaTask) -> Resu
                 rules[..index].iter().position(|it| covers(it, &rule)).map(|n| n + 1)
             {
                 eprintln!(
-                    "warning: the rule has no effect, because rule {number} matches its clients first; remove that one, or repeat the command with --position {number}"
+                    "warning: the rule has no effect, because rule {number} matches its clients \
+                     first; remove that one, or repeat the command with --position {number}"
                 );
             }
             rules.insert(index, rule);

@@ -359,7 +359,11 @@ impl Import {
         if self.policy.iter().any(|change| change == "durability=async") {
             // Patroni ignores its strict mode without synchronous replication.
             self.policy.retain(|change| !change.starts_with("strict="));
-            self.notes.push("Replication stays asynchronous, so a failover can lose commits. Set `durability=quorum` to prevent that.".into());
+            self.notes.push(
+                "Replication stays asynchronous, so a failover can lose commits. Set \
+                 `durability=quorum` to prevent that."
+                    .into(),
+            );
         }
         let slots = section(dynamic, "slots")?;
         let mut physical = Vec::new();

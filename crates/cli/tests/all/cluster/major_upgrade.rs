@@ -389,7 +389,8 @@ mod smoke {
         sql(&cluster, "comment on table u is 'sempre:disposable'");
         sql(
             &cluster,
-            "create table parted (n int) partition by list (n); create table part partition of parted default; insert into parted values (1)",
+            "create table parted (n int) partition by list (n); create table part partition of \
+             parted default; insert into parted values (1)",
         );
         let own_file = cluster.data_dir(&cluster.members[0].spec.name).join("pg_server.crt");
         std::fs::hard_link(own_file.with_file_name("PG_VERSION"), &own_file).unwrap();

@@ -106,13 +106,15 @@ fn packaged_postgresql_becomes_a_cluster_in_six_commands() {
     page.substitute("install postgresql", "install");
     let url = machines.set_up(&page.block("apt install"), &page.block("sempre setup --yes"));
     let first = &machines.0[0];
-    let verified = "host=db1 hostaddr=127.0.0.1 user=old password=x dbname=postgres sslmode=verify-full sslrootcert=/etc/ssl/certs/ssl-cert-snakeoil.pem";
+    let verified = "host=db1 hostaddr=127.0.0.1 user=old password=x dbname=postgres sslmode=verify-full \
+         sslrootcert=/etc/ssl/certs/ssl-cert-snakeoil.pem";
     first.ok(&format!(
         "for port in 5432 6432; do psql \"{verified} port=$port\" -c 'select 1'; done"
     ));
     assert!(first.sh("runuser -u nobody -- sempre status").2.contains("SEMPRE-0001"));
     let seen = first.ok(&format!(
-        "psql {url} -c 'create temp table a ()' -c '\\! sempre clients; for n in $(seq 100); do sempre doctor | grep \"end 1 session\" && break; sleep 0.2; done'"
+        "psql {url} -c 'create temp table a ()' -c '\\! sempre clients; for n in $(seq 100); do \
+         sempre doctor | grep \"end 1 session\" && break; sleep 0.2; done'"
     ));
     assert!(
         seen.contains("a switchover ends it") && seen.contains("would end 1 session on db1"),
@@ -134,9 +136,15 @@ fn packaged_postgresql_becomes_a_cluster_in_six_commands() {
 fn packaged_mariadb_becomes_a_cluster_in_six_commands() {
     let mut machines = Machines::boot();
     for machine in &machines.0 {
-        machine.ok("systemctl disable --now postgresql; DEBIAN_FRONTEND=noninteractive apt-get install -y --no-install-recommends /mariadb/*.deb");
+        machine.ok(
+            "systemctl disable --now postgresql; DEBIAN_FRONTEND=noninteractive apt-get install -y \
+             --no-install-recommends /mariadb/*.deb",
+        );
     }
-    machines.0[0].ok("mariadb -e \"CREATE DATABASE d; CREATE TABLE d.t (id int PRIMARY KEY) SELECT 7 id; GRANT ALL ON d.* TO old@localhost IDENTIFIED BY 'x'\"");
+    machines.0[0].ok(
+        "mariadb -e \"CREATE DATABASE d; CREATE TABLE d.t (id int PRIMARY KEY) SELECT 7 id; GRANT \
+         ALL ON d.* TO old@localhost IDENTIFIED BY 'x'\"",
+    );
     let url = machines
         .set_up("apt install ./sempre_*.deb", "sempre setup --yes --engine mariadb --app-user app");
     machines.0[0].ok("mariadb -u old -px -e 'CREATE FUNCTION d.f() RETURNS int RETURN 1'");

@@ -59,7 +59,11 @@ fn last_of_two(cluster: &mut Cluster, make: &EngineSetup, form: &[&str]) -> Old 
     let group_port = port + 5;
     let group = match make.name {
         "mariadb" => format!(
-            "[galera]\nwsrep_on = ON\nwsrep_provider = /usr/lib/galera/libgalera_smm.so\nwsrep_cluster_address = gcomm://\nwsrep_node_address = {address}\nwsrep_provider_options = gmcast.listen_addr=tcp://{address}:{group_port}\nbinlog_format = ROW\ninnodb_autoinc_lock_mode = 2"
+            "[galera]\nwsrep_on = ON\nwsrep_provider = \
+             /usr/lib/galera/libgalera_smm.so\nwsrep_cluster_address = \
+             gcomm://\nwsrep_node_address = {address}\nwsrep_provider_options = \
+             gmcast.listen_addr=tcp://{address}:{group_port}\nbinlog_format = \
+             ROW\ninnodb_autoinc_lock_mode = 2"
         ),
         _ => "gtid_mode = ON\nenforce_gtid_consistency = ON\nlog_bin = old-bin\nsecure_file_priv = NULL".into(),
     };

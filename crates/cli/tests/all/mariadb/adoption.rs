@@ -32,7 +32,8 @@ fn adopted(make: &EngineSetup, log: &str) {
     let start = |cluster: &Cluster, old: &mut Old, name: &str, id: u32| {
         let member = cluster.member(name);
         let text = format!(
-            "[mysqld]\n{log}\nserver-id = {id}\nport = {}\nbind-address = {}\nsocket = {}/socket\nmax_connections = 77\nskip-name-resolve\n",
+            "[mysqld]\n{log}\nserver-id = {id}\nport = {}\nbind-address = {}\nsocket = \
+             {}/socket\nmax_connections = 77\nskip-name-resolve\n",
             member.port,
             member.address,
             old.home.display()
@@ -44,7 +45,8 @@ fn adopted(make: &EngineSetup, log: &str) {
     let mut a = Old::make(&of_a, make);
     start(&cluster, &mut a, "a", 7);
     a.run(
-        "CREATE USER r@'%' IDENTIFIED BY 'x'; GRANT REPLICATION SLAVE ON *.* TO r@'%'; CREATE DATABASE t; CREATE TABLE t.w (id INT PRIMARY KEY); INSERT INTO t.w VALUES (1), (2)",
+        "CREATE USER r@'%' IDENTIFIED BY 'x'; GRANT REPLICATION SLAVE ON *.* TO r@'%'; CREATE \
+         DATABASE t; CREATE TABLE t.w (id INT PRIMARY KEY); INSERT INTO t.w VALUES (1), (2)",
     )
     .unwrap();
     if make.name == "mysql" {
@@ -59,10 +61,13 @@ fn adopted(make: &EngineSetup, log: &str) {
     let (host, port) = (&from.address, from.port);
     b.run(&match make.name {
         "mariadb" => format!(
-            "CHANGE MASTER TO MASTER_HOST = '{host}', MASTER_PORT = {port}, MASTER_USER = 'r', MASTER_PASSWORD = 'x', MASTER_USE_GTID = slave_pos; START SLAVE"
+            "CHANGE MASTER TO MASTER_HOST = '{host}', MASTER_PORT = {port}, MASTER_USER = 'r', \
+             MASTER_PASSWORD = 'x', MASTER_USE_GTID = slave_pos; START SLAVE"
         ),
         _ => format!(
-            "RESET BINARY LOGS AND GTIDS; CHANGE REPLICATION SOURCE TO SOURCE_HOST = '{host}', SOURCE_PORT = {port}, SOURCE_USER = 'r', SOURCE_PASSWORD = 'x', SOURCE_AUTO_POSITION = 1, GET_SOURCE_PUBLIC_KEY = 1; START REPLICA"
+            "RESET BINARY LOGS AND GTIDS; CHANGE REPLICATION SOURCE TO SOURCE_HOST = '{host}', \
+             SOURCE_PORT = {port}, SOURCE_USER = 'r', SOURCE_PASSWORD = 'x', SOURCE_AUTO_POSITION \
+             = 1, GET_SOURCE_PUBLIC_KEY = 1; START REPLICA"
         ),
     })
     .unwrap();

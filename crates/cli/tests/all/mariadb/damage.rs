@@ -79,7 +79,8 @@ fn damaged_primary_is_cloned(make: &EngineSetup, page_compression: &str, page: u
         ("parts", "PARTITION BY HASH (id) PARTITIONS 2"),
     ] {
         let statements = format!(
-            "CREATE TABLE t.{table} (id INT PRIMARY KEY, n INT, KEY (n)) {options}; INSERT INTO t.{table} VALUES (1, 1), (2, 2); FLUSH TABLES t.{table} FOR EXPORT; UNLOCK TABLES"
+            "CREATE TABLE t.{table} (id INT PRIMARY KEY, n INT, KEY (n)) {options}; INSERT INTO \
+             t.{table} VALUES (1, 1), (2, 2); FLUSH TABLES t.{table} FOR EXPORT; UNLOCK TABLES"
         );
         administer(&cluster, "m1", &statements);
     }

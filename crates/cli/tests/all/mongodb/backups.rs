@@ -21,10 +21,12 @@ use std::{
 };
 
 /// The hash of each collection of `app`, its indexes, and its stored count.
-const CONTENT: &str = "{n: [h, sorted(app[n].index_information().items()), app[n].estimated_document_count()] for n, h in app.command('dbHash')['collections'].items()}";
+const CONTENT: &str = "{n: [h, sorted(app[n].index_information().items()), app[n].estimated_document_count()] \
+    for n, h in app.command('dbHash')['collections'].items()}";
 const INTERVAL: &str = "admin.command('getParameter', 1, syncdelay=1)['syncdelay']";
 /// Inserts 21 MB in one transaction, which takes two oplog entries.
-const LARGE_TRANSACTION: &str = "client.start_session().with_transaction(lambda s, c=app.large: len(c.insert_many([{'s': 'y' * 7000000} for _ in range(3)], session=s).inserted_ids))";
+const LARGE_TRANSACTION: &str = "client.start_session().with_transaction(lambda s, c=app.large: \
+     len(c.insert_many([{'s': 'y' * 7000000} for _ in range(3)], session=s).inserted_ids))";
 
 /// A cluster of one member, with a `mongod.conf` and further lines of `[mongodb]`.
 pub fn alone(own: Value, lines: &str) -> Cluster {

@@ -33,7 +33,8 @@ fn member_that_cannot_roll_back_is_named_with_the_cause_and_reinitialized() {
     let mut cluster = rig::start_with(rig::three(), &own);
     on(&cluster, "m1", "app.rows.insert_one({'_id': 'kept'}).acknowledged");
     stop_replication(&cluster, "alwaysOn");
-    let write = "app.rows.with_options(write_concern=pymongo.WriteConcern(1, j=True)).insert_one({}).inserted_id.generation_time.timestamp()";
+    let write = "app.rows.with_options(write_concern=pymongo.WriteConcern(1, \
+         j=True)).insert_one({}).inserted_id.generation_time.timestamp()";
     let first = on(&cluster, "m1", write).as_f64().unwrap();
     cluster.until("the writes that only m1 has span more than the limit", |cluster| {
         (on(cluster, "m1", write).as_f64()? >= first + 4.0).then_some(())

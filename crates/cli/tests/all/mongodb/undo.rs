@@ -15,7 +15,8 @@ const ODD: &str = "-o'r d.é";
 /// The documents, options and indexes of a collection.
 fn content(uri: &str, database: &str, name: &str) -> Value {
     let expression = format!(
-        "(lambda c: [list(c.find().sort('_id')), c.options(), c.options().get('viewOn') or sorted(c.index_information().items())])(client[{database:?}][{name:?}])"
+        "(lambda c: [list(c.find().sort('_id')), c.options(), c.options().get('viewOn') or \
+         sorted(c.index_information().items())])(client[{database:?}][{name:?}])"
     );
     eval(uri, &expression).unwrap()
 }
@@ -35,7 +36,8 @@ fn prepared() -> (Cluster, String) {
             &format!("app.command('collMod', {ODD:?}, validator={{'v': {{'$gt': 5}}}})"),
             "app.create_collection('capped', capped=True, size=4096).insert_one({})",
             "app.create_collection('clustered', clusteredIndex={'key': {'_id': 1}, 'unique': True}).insert_one({})",
-            "app.create_collection('series', timeseries={'timeField': 't', 'metaField': 'm'}).insert_one({'t': __import__('datetime').datetime.now(), 'm': 1})",
+            "app.create_collection('series', \
+             timeseries={'timeField': 't', 'metaField': 'm'}).insert_one({'t': __import__('datetime').datetime.now(), 'm': 1})",
             "app.create_collection('view', viewOn='capped', pipeline=[{'$match': {}}])",
             "app.texts.create_index([('s', 'text')])",
             "[app.other.insert_one({'b': __import__('os').urandom(1000000)}) for _ in range(20)]",

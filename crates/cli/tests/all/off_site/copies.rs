@@ -244,7 +244,10 @@ pub fn kill_a_copy(machine: &Machine, meanwhile: &str) -> bool {
 fn killed_copy_restores_all_that_it_lists() {
     let machine = copied();
     let back_up = "fill 1M; md5sum src/data disk.img >>sums; sempre backup run; sempre backup prune --yes --repository main";
-    machine.sh(&format!("md5sum src/data disk.img >sums; sempre backup retention main last=2; sempre backup retention off last=4; {back_up}"));
+    machine.sh(&format!(
+        "md5sum src/data disk.img >sums; sempre backup retention main last=2; sempre backup \
+         retention off last=4; {back_up}"
+    ));
     let mut kills = 0;
     while kills < 20 {
         kills += usize::from(kill_a_copy(&machine, back_up));

@@ -95,7 +95,8 @@ db.execute(f"pragma journal_mode={sys.argv[2]}")
 db.execute("pragma wal_autocheckpoint=20")
 db.execute("create table if not exists t (n, text)")
 while True:
-    db.executescript("begin; insert into t values (1, randomblob(9000)), (-1, ''); delete from t where rowid <= (select max(rowid) - 400 from t); commit")
+    db.executescript("begin; insert into t values (1, randomblob(9000)), (-1, ''); "
+        "delete from t where rowid <= (select max(rowid) - 400 from t); commit")
     time.sleep(float(sys.argv[1]))
 "#;
 

@@ -79,7 +79,8 @@ fn azure() {
         refused ontainer backup init main --azure-credentials account --azure box
         signature=$(printf 'PUT\n\n\n\n\n\n\n\n\n\n\n\nx-ms-version:2023-11-03\n/acct/acct/box\nrestype:container' |
             openssl dgst -sha256 -hmac made-up -binary | base64)
-        curl -sf --noproxy '*' -X PUT -H 'x-ms-version: 2023-11-03' -H "Authorization: SharedKey acct:$signature" "$url/box?restype=container""#));
+        curl -sf --noproxy '*' -X PUT -H 'x-ms-version: 2023-11-03' \
+            -H "Authorization: SharedKey acct:$signature" "$url/box?restype=container""#));
     check(&machine, "--azure-credentials account --azure box");
 }
 

@@ -51,7 +51,14 @@ fn copy_of_a_directory_on_one_member_is_noticed() {
     cluster.kill_members(&["a", "b"]);
     sh(&cluster, "cp -a shared shared.copy");
     let (dir, binary) = (dir.display(), crate::common::binary());
-    fs::write(&wrapper, format!("#!/bin/sh\nexec unshare -m sh -ec 'mount --bind {dir}.copy {dir}; exec \"$0\" \"$@\"' {binary} \"$@\"\n")).unwrap();
+    fs::write(
+        &wrapper,
+        format!(
+            "#!/bin/sh\nexec unshare -m sh -ec 'mount --bind {dir}.copy {dir}; exec \"$0\" \"$@\"' \
+         {binary} \"$@\"\n"
+        ),
+    )
+    .unwrap();
     fs::set_permissions(&wrapper, fs::Permissions::from_mode(0o755)).unwrap();
     cluster.member_mut("b").spec.binary = Some(wrapper);
     cluster.run("a");

@@ -10,7 +10,10 @@ use crate::{
 use sempre_model::GroupView;
 use std::time::{Duration, Instant};
 
-const STATUS: &str = "SHOW GLOBAL STATUS WHERE Variable_name IN ('wsrep_ready', 'wsrep_connected', 'wsrep_cluster_status', 'wsrep_cluster_size', 'wsrep_local_state', 'wsrep_last_committed', 'wsrep_local_recv_queue', 'wsrep_local_cert_failures', 'wsrep_local_bf_aborts', 'wsrep_flow_control_paused_ns', 'wsrep_flow_control_active', 'wsrep_local_send_queue')";
+const STATUS: &str = "SHOW GLOBAL STATUS WHERE Variable_name IN ('wsrep_ready', 'wsrep_connected', \
+     'wsrep_cluster_status', 'wsrep_cluster_size', 'wsrep_local_state', 'wsrep_last_committed', \
+     'wsrep_local_recv_queue', 'wsrep_local_cert_failures', 'wsrep_local_bf_aborts', \
+     'wsrep_flow_control_paused_ns', 'wsrep_flow_control_active', 'wsrep_local_send_queue')";
 
 /// `wsrep_local_state` of a member that has applied everything.
 const SYNCED: &str = "4";
@@ -60,7 +63,8 @@ pub(crate) async fn read_status(
         if connected && !is_same(variables.get(name), due) {
             session.restore_setting(name, due).await?;
             let text = format!(
-                "clients are disconnected, because sessions that began while `{name}` was changed do not replicate their changes; run `sempre compare`"
+                "clients are disconnected, because sessions that began while `{name}` was changed \
+                 do not replicate their changes; run `sempre compare`"
             );
             session.repairs.report(LOCAL_CHANGES, text);
             session.disconnect_clients().await?;

@@ -17,7 +17,12 @@ const METER: &str = "file://component_group_replication_flow_control_stats";
 const METERED_SINCE: (u32, u32) = (9, 7);
 
 /// The received GTID set, the state of the applier, and its last error.
-const RECEIVED: &str = "SELECT c.RECEIVED_TRANSACTION_SET AS received, a.SERVICE_STATE AS applies, (SELECT MAX(w.LAST_ERROR_MESSAGE) FROM performance_schema.replication_applier_status_by_worker w WHERE w.CHANNEL_NAME = c.CHANNEL_NAME) AS why FROM performance_schema.replication_connection_status c JOIN performance_schema.replication_applier_status a ON a.CHANNEL_NAME = c.CHANNEL_NAME WHERE c.CHANNEL_NAME = 'group_replication_applier'";
+const RECEIVED: &str = "SELECT c.RECEIVED_TRANSACTION_SET AS received, a.SERVICE_STATE AS applies, (SELECT \
+     MAX(w.LAST_ERROR_MESSAGE) FROM performance_schema.replication_applier_status_by_worker w \
+     WHERE w.CHANNEL_NAME = c.CHANNEL_NAME) AS why FROM \
+     performance_schema.replication_connection_status c JOIN \
+     performance_schema.replication_applier_status a ON a.CHANNEL_NAME = c.CHANNEL_NAME WHERE \
+     c.CHANNEL_NAME = 'group_replication_applier'";
 
 /// The channels that `RESET REPLICA ALL` skips.
 const CHANNELS: &str =

@@ -11,7 +11,10 @@ use std::{fs, io::ErrorKind};
 const FILE: &str = "recovery-failure.sempre.json";
 
 /// MySQL resets the channel after a successful recovery, and keeps its error after a failed one.
-const FAILURE: &str = "SELECT w.LAST_ERROR_MESSAGE FROM performance_schema.replication_applier_status_by_worker w JOIN performance_schema.replication_group_members m ON m.MEMBER_ID = @@server_uuid WHERE m.MEMBER_STATE = 'ERROR' AND w.CHANNEL_NAME = 'group_replication_recovery' AND w.LAST_ERROR_NUMBER <> 0 ORDER BY w.LAST_ERROR_TIMESTAMP";
+const FAILURE: &str = "SELECT w.LAST_ERROR_MESSAGE FROM performance_schema.replication_applier_status_by_worker w \
+     JOIN performance_schema.replication_group_members m ON m.MEMBER_ID = @@server_uuid WHERE \
+     m.MEMBER_STATE = 'ERROR' AND w.CHANNEL_NAME = 'group_replication_recovery' AND \
+     w.LAST_ERROR_NUMBER <> 0 ORDER BY w.LAST_ERROR_TIMESTAMP";
 
 impl Session {
     /// The applier's error, if the server has left its group because distributed recovery could not

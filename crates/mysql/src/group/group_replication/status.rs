@@ -32,10 +32,21 @@ const WAITS_FOR_TICKET: &str = "Waiting for Binlog Group Commit ticket";
 /// The number of clients that wait for the group to order their commit, or for the binary log. A
 /// read passes through the same state briefly, and an idle system thread can remain in it. So does a
 /// schema change while it removes files, which delays no other commit.
-const COMMITTING: &str = "SELECT COUNT(*) FROM information_schema.PROCESSLIST WHERE STATE = 'waiting for handler commit' AND COMMAND IN ('Query', 'Execute') AND USER <> 'system user' AND TIME > 0 AND UPPER(LEFT(LTRIM(COALESCE(INFO, '')), 4)) NOT IN ('ALTE', 'CREA', 'DROP', 'OPTI', 'TRUN')";
+const COMMITTING: &str = "SELECT COUNT(*) FROM information_schema.PROCESSLIST WHERE STATE = 'waiting for handler \
+     commit' AND COMMAND IN ('Query', 'Execute') AND USER <> 'system user' AND TIME > 0 AND \
+     UPPER(LEFT(LTRIM(COALESCE(INFO, '')), 4)) NOT IN ('ALTE', 'CREA', 'DROP', 'OPTI', 'TRUN')";
 
 /// This member's state, the size of the group, and the number of reachable members.
-const STATUS: &str = "SELECT m.MEMBER_STATE AS state, g.members, g.reached, g.others, s.COUNT_TRANSACTIONS_REMOTE_IN_APPLIER_QUEUE AS queue, s.COUNT_TRANSACTIONS_LOCAL_ROLLBACK AS conflicts, @@global.gtid_executed AS applied, c.RECEIVED_TRANSACTION_SET AS received FROM performance_schema.replication_group_members m JOIN (SELECT COUNT(*) AS members, SUM(MEMBER_STATE IN ('ONLINE', 'RECOVERING')) AS reached, GROUP_CONCAT(IF(MEMBER_ID <> @@server_uuid AND MEMBER_STATE IN ('ONLINE', 'RECOVERING'), CONCAT(MEMBER_HOST, ':', MEMBER_PORT), NULL)) AS others FROM performance_schema.replication_group_members) g LEFT JOIN performance_schema.replication_group_member_stats s ON s.MEMBER_ID = m.MEMBER_ID LEFT JOIN performance_schema.replication_connection_status c ON c.CHANNEL_NAME = 'group_replication_applier' WHERE m.MEMBER_ID = @@server_uuid";
+const STATUS: &str = "SELECT m.MEMBER_STATE AS state, g.members, g.reached, g.others, \
+     s.COUNT_TRANSACTIONS_REMOTE_IN_APPLIER_QUEUE AS queue, s.COUNT_TRANSACTIONS_LOCAL_ROLLBACK AS \
+     conflicts, @@global.gtid_executed AS applied, c.RECEIVED_TRANSACTION_SET AS received FROM \
+     performance_schema.replication_group_members m JOIN (SELECT COUNT(*) AS members, \
+     SUM(MEMBER_STATE IN ('ONLINE', 'RECOVERING')) AS reached, GROUP_CONCAT(IF(MEMBER_ID <> \
+     @@server_uuid AND MEMBER_STATE IN ('ONLINE', 'RECOVERING'), CONCAT(MEMBER_HOST, ':', \
+     MEMBER_PORT), NULL)) AS others FROM performance_schema.replication_group_members) g LEFT JOIN \
+     performance_schema.replication_group_member_stats s ON s.MEMBER_ID = m.MEMBER_ID LEFT JOIN \
+     performance_schema.replication_connection_status c ON c.CHANNEL_NAME = \
+     'group_replication_applier' WHERE m.MEMBER_ID = @@server_uuid";
 const MEMBERS: &str = "SELECT CONCAT(MEMBER_HOST, ':', MEMBER_PORT) FROM performance_schema.replication_group_members";
 /// The total flow control delay in microseconds. Available since 9.7.
 const HELD_UP: &str = "SHOW GLOBAL STATUS LIKE 'Gr_flow_control_throttle_time_sum'";

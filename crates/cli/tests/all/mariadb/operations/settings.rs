@@ -105,7 +105,8 @@ pub fn events_follow_a_switchover(cluster: &Cluster) {
     administer(cluster, "a", "CREATE TABLE t.ticks (id SERIAL PRIMARY KEY, event CHAR(9))");
     administer(cluster, "a", &[event("runs", "ENABLE"), event("stopped", "DISABLE")].concat());
     wait_for_value(cluster, "a", "SELECT COUNT(*) > 0 FROM t.ticks", "1");
-    let definitions = "SELECT EVENT_NAME, STATUS, DEFINER, CHARACTER_SET_CLIENT, COLLATION_CONNECTION FROM information_schema.EVENTS ORDER BY 1";
+    let definitions = "SELECT EVENT_NAME, STATUS, DEFINER, CHARACTER_SET_CLIENT, COLLATION_CONNECTION FROM \
+         information_schema.EVENTS ORDER BY 1";
     // The switchover follows immediately, so the audit has not recorded this event.
     administer(cluster, "a", &event("late", "DISABLE"));
     let before = administer(cluster, "a", definitions);

@@ -87,7 +87,10 @@ impl<'a> Client<'a> {
             }
             Database::Mongodb => {
                 let all = steps.join(", ");
-                self.lines(&format!("(lambda client, app, bson, date: [{all}] and [])(client, app, __import__('bson'), __import__('datetime').datetime)"));
+                self.lines(&format!(
+                    "(lambda client, app, bson, date: [{all}] and [])(client, app, \
+                     __import__('bson'), __import__('datetime').datetime)"
+                ));
             }
         }
     }
