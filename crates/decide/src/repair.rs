@@ -57,7 +57,7 @@ impl Turn {
     pub fn advance(&mut self, view: &LeaderView, database: &Database, job_runs: bool) {
         self.is_asked &= job_runs;
         // An operator's request does not wait. A primary cannot carry it out, and would keep the turn
-        // for ever. At a low feature level, a promotion does not remove the request.
+        // for ever. A promotion by a release before 0.3.0 has left such a request.
         let is_requested = view.record.reinits.contains_key(view.me)
             && view.record.primary.as_ref() != Some(view.me);
         if self.is_granted() {

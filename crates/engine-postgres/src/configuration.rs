@@ -24,7 +24,6 @@ pub async fn check_change(
     current: &ClusterState,
     candidate: &Candidate,
 ) -> Result<(), ActionError> {
-    let changed = candidate.changed_parameters(current);
     let (parameters, hba) = (candidate.parameters.clone(), candidate.hba.clone());
     let next = &ClusterState { parameters, hba, ..current.clone() };
     let own_certificate = current.member(&instance.me).is_some_and(|me| me.own_certificate);

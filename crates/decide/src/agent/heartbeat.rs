@@ -42,9 +42,8 @@ pub struct Answer {
     pub granted: Option<u64>,
     /// The generation that the voter has promised. It tells a stale primary why it was refused.
     pub promised: Generation,
-    /// The voter's Raft node ID. Older releases do not send it.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub node: Option<NodeId>,
+    /// The voter's Raft node ID.
+    pub node: NodeId,
 }
 
 impl State {
@@ -105,7 +104,7 @@ impl State {
         }
         let granted =
             renewal.filter(|r| self.voter.renew(r.generation, r.ttl_ms, &self.record.policy, now));
-        let node = Some(self.node());
+        let node = self.node();
         Answer { granted: granted.map(|r| r.id), promised: self.voter.promised(), node }
     }
 
@@ -130,7 +129,7 @@ impl State {
         now: Millis,
     ) -> Option<Millis> {
         // A removed machine may run at the address of its replacement.
-        if answer.node.is_some_and(|node| self.record.was_removed(from, node)) {
+        if self.record.was_removed(from, answer.node) {
             return None;
         }
         self.unanswered_since.remove(&(from.clone(), path));

@@ -9,8 +9,7 @@ use bytes::Bytes;
 use sempre_model::MemberId;
 use sempre_mysql::Flavour;
 
-/// The peer call that returns the version number of the running server. Release 0.3.0 does not
-/// know it.
+/// The peer call that returns the version number of the running server.
 pub const VERSION: &str = "mysql/version";
 
 /// Why a clone between these version numbers, such as 80400, is impossible.
