@@ -39,7 +39,6 @@ fn mysql_full_dump_leaves_the_agents_of_a_group_in_control() {
 
 fn full_dump(make: &EngineSetup, topology: &'static str) {
     let cluster = cluster_of(make, topology, &["a", "b", "c"]);
-    cluster.ok(&["config", "set", "detect_ms=2s", "lease_ttl_ms=6s", "hang_ms=6s"]);
     load_full_dump(&cluster, make);
     if (make.name, topology) == ("mysql", "standbys") {
         // A clone starts with the loaded accounts, and is compared with the primary.

@@ -67,7 +67,6 @@ fn flush_on_standbys(make: &EngineSetup) {
 fn mysql_cascading_standby_forgets_a_flush_that_it_received() {
     let last = data("c").tags("replicate_from = \"b\"");
     let mut cluster = cluster_with(&mysql(), "standbys", vec![data("a"), data("b"), last]);
-    cluster.ok(&["config", "set", "detect_ms=2s", "lease_ttl_ms=6s", "hang_ms=6s"]);
     let source = "SELECT HOST FROM performance_schema.replication_connection_configuration";
     wait_for_value(&cluster, "c", source, &cluster.member("b").address);
     cluster.until_healthy();
