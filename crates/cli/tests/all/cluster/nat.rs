@@ -66,12 +66,12 @@ fn mariadb_standby_behind_nat_takes_over() {
     cluster.join("m3");
     cluster.until_healthy();
     let writer = rig::Writer::through(&cluster, "m3", 1);
-    writer.goes_on(5);
+    writer.until_written(5);
     cluster.switchover(&["--to", "m3"]);
     let trusted = rig::administer(&cluster, "m3", "SELECT @@proxy_protocol_networks");
     assert!(trusted.contains(PRIVATE), "{trusted}");
     cluster.until_healthy();
-    writer.goes_on(5);
+    writer.until_written(5);
     let written = writer.stop();
     rig::has_rows(&cluster, "m3", &written);
 }

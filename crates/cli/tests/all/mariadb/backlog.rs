@@ -29,14 +29,14 @@ fn mariadb_standby_enters_the_sync_set_under_concurrent_writes() {
     cluster.stop("b");
     until_synchronous(&cluster, 0);
     let writers = Vec::from_iter((0..WRITERS).map(|n| Writer::only(&cluster, "a", n << 32)));
-    writers[0].goes_on(50);
+    writers[0].until_written(50);
 
     let removals = |cluster: &Cluster| count_events(cluster, "", "commits wait for 0 of {}");
     let before = removals(&cluster);
     cluster.run("b");
     until_synchronous(&cluster, 1);
     wait_for_value(&cluster, "b", "SELECT @@global.sync_relay_log", "1");
-    writers[0].goes_on(10);
+    writers[0].until_written(10);
     assert_eq!((before > 0, removals(&cluster)), (true, before), "b has left the set again");
     let written = Vec::from_iter(writers.into_iter().map(Writer::stop));
     cluster.kill_members(&["a"]);

@@ -154,10 +154,10 @@ fn restores_to_each_target(rig: &Rig) {
         // writes later, so the second backup would store it again.
         administer(cluster, name, "FLUSH TABLES t.big FOR EXPORT; UNLOCK TABLES");
     }
-    let writer = Writer::start(cluster, 0);
-    writer.goes_on(10);
+    let writer = Writer::direct(cluster, 0);
+    writer.until_written(10);
     let first = rig.json(&["backup", "run"]);
-    writer.goes_on(10);
+    writer.until_written(10);
     let second = rig.json(&["backup", "run"]);
     let stored = |backup: &Value| backup["stored_bytes"].as_u64().unwrap();
     assert!(
@@ -166,7 +166,7 @@ fn restores_to_each_target(rig: &Rig) {
     );
     let listed = rig.json(&["backup", "list"]);
     assert_ne!(listed["repositories"][0]["backups"][0]["member"], "a", "a standby is backed up");
-    writer.goes_on(10);
+    writer.until_written(10);
     writer.stop_without_errors();
 
     rig.sql(&format!(

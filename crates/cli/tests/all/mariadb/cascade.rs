@@ -17,29 +17,29 @@ pub fn survives_failures(make: &EngineSetup) {
     // Commits wait for b, and never for c's acknowledgements to b.
     serves(&cluster, "a", &["sempre_sync_b"]);
     serves(&cluster, "b", &["sempre_async_c"]);
-    let writer = Writer::start(&cluster, 0);
-    writer.goes_on(50);
+    let writer = Writer::direct(&cluster, 0);
+    writer.until_written(50);
     let written = writer.stop();
     has_rows(&cluster, "c", &written);
 
     cluster.kill_members(&["b"]);
     serves(&cluster, "a", &["sempre_sync_c"]);
-    let writer = Writer::start(&cluster, 1_000_000);
-    writer.goes_on(50);
+    let writer = Writer::direct(&cluster, 1_000_000);
+    writer.until_written(50);
     // When b returns, it lacks what c has received from a meanwhile.
     cluster.run("b");
     serves(&cluster, "b", &["sempre_async_c"]);
     serves(&cluster, "a", &["sempre_sync_b"]);
-    writer.goes_on(50);
+    writer.until_written(50);
     let written = writer.stop();
     has_rows(&cluster, "c", &written);
     let log = cluster.member("c").log();
     assert!(!log.contains("this member must be cloned again"), "c had nothing of its own");
 
-    let writer = Writer::start(&cluster, 2_000_000);
-    writer.goes_on(50);
+    let writer = Writer::direct(&cluster, 2_000_000);
+    writer.until_written(50);
     cluster.kill_members(&["a"]);
-    writer.goes_on(50);
+    writer.until_written(50);
     let written = writer.stop();
     cluster.run("a");
     cluster.until_healthy();

@@ -3,8 +3,7 @@
 use crate::{
     common::cluster::{Cluster, data, witness},
     mariadb::rig::{
-        EngineSetup, MARIADB, PAUSE, Writer, administer, cluster, cluster_with, has_rows, mysql,
-        routed, trust,
+        EngineSetup, MARIADB, Writer, administer, cluster, cluster_with, has_rows, mysql,
     },
 };
 use sempre_model::Condition;
@@ -27,14 +26,14 @@ fn mysql_primary_with_a_damaged_page_is_replaced_and_cloned() {
 #[test]
 fn mariadb_primary_whose_files_are_deleted_is_replaced() {
     let cluster = cluster(&MARIADB, &["m1", "m2", "m3"]);
-    let writer = Writer::paced(vec![routed(&cluster, "m3")], trust(&cluster), 1, PAUSE);
-    writer.goes_on(10);
+    let writer = Writer::paced(&cluster, "m3", 1);
+    writer.until_written(10);
     for entry in std::fs::read_dir(cluster.data_dir("m1")).unwrap() {
         let path = entry.unwrap().path();
         std::fs::remove_dir_all(&path).or_else(|_| std::fs::remove_file(&path)).unwrap();
     }
     let next = cluster.until_successor("m1");
-    writer.goes_on(10);
+    writer.until_written(10);
     has_rows(&cluster, &next, &writer.stop());
     assert!(cluster.last_change().to_string().contains("the file is missing"));
 }
@@ -84,8 +83,8 @@ fn damaged_primary_is_cloned(make: &EngineSetup, page_compression: &str, page: u
         );
         administer(&cluster, "m1", &statements);
     }
-    let writer = Writer::paced(vec![routed(&cluster, "m3")], trust(&cluster), 1, PAUSE);
-    writer.goes_on(10);
+    let writer = Writer::paced(&cluster, "m3", 1);
+    writer.until_written(10);
     cluster.ok(&SCRUB);
 
     invert(&cluster, "t/or@002dders.ibd", page * PAGE_BYTES + 200);
@@ -94,7 +93,7 @@ fn damaged_primary_is_cloned(make: &EngineSetup, page_compression: &str, page: u
     let event = cluster.until_event(&format!("page {page} of table or-ders in database t"));
     assert!(event.contains("m1"), "{event}");
     cluster.until_successor("m1");
-    writer.goes_on(10);
+    writer.until_written(10);
     let written = writer.stop();
     cluster.until_event("m1 is cloned again");
     cluster.until_healthy();

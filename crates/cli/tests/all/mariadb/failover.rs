@@ -84,10 +84,10 @@ fn was_saved(cluster: &Cluster, member: &str, row: u64) {
 /// The primary's host fails under writes and returns. A switchover follows.
 pub fn lost_and_back(make: &EngineSetup) {
     let mut cluster = cluster(make, &["a", "b", "c"]);
-    let writer = Writer::start(&cluster, 0);
-    writer.goes_on(50);
+    let writer = Writer::direct(&cluster, 0);
+    writer.until_written(50);
     cluster.kill_members(&["a"]);
-    writer.goes_on(50);
+    writer.until_written(50);
     let written = writer.stop();
     let change = cluster.last_change();
     let second = change["primary"].as_str().unwrap().to_owned();
@@ -107,11 +107,11 @@ pub fn lost_and_back(make: &EngineSetup) {
     let locks = if make.name == "mysql" { "super_read_only" } else { "read_only" };
     assert_eq!(administer(&cluster, "a", &format!("SELECT @@global.{locks}")), "1\n");
 
-    let writer = Writer::start(&cluster, 1_000_000);
-    writer.goes_on(50);
+    let writer = Writer::direct(&cluster, 1_000_000);
+    writer.until_written(50);
     cluster.switchover(&["--to", "a"]);
     cluster.primary_is("a");
-    writer.goes_on(50);
+    writer.until_written(50);
     let written = writer.stop();
     cluster.until_healthy();
     for member in ["a", "b", "c"] {
@@ -122,10 +122,10 @@ pub fn lost_and_back(make: &EngineSetup) {
 /// `kill -9` of the database alone.
 pub fn killed(make: &EngineSetup) {
     let cluster = cluster(make, &["a", "b", "c"]);
-    let writer = Writer::start(&cluster, 0);
-    writer.goes_on(50);
+    let writer = Writer::direct(&cluster, 0);
+    writer.until_written(50);
     signal_database(&cluster, "a", Signal::SIGKILL);
-    writer.goes_on(50);
+    writer.until_written(50);
     let written = writer.stop();
     let status = cluster.until_healthy();
 

@@ -56,7 +56,7 @@ fn login_waits_while_the_primary_is_outside_its_group() {
     administer(&cluster, "a", "SET wsrep_on = OFF; SELECT SLEEP(1)");
     assert_eq!(writer.count(), 0, "the login did not wait");
     administer(&cluster, "a", "SET wsrep_on = OFF; SET GLOBAL wsrep_reject_queries = NONE");
-    writer.goes_on(20);
+    writer.until_written(20);
     writer.stop_without_errors();
 }
 
@@ -64,10 +64,10 @@ fn login_waits_while_the_primary_is_outside_its_group() {
 /// all members.
 pub fn survives_failures(make: &EngineSetup) {
     let mut cluster = cluster_of(make, "group", &ALL);
-    let writer = Writer::start(&cluster, 0);
-    writer.goes_on(50);
+    let writer = Writer::direct(&cluster, 0);
+    writer.until_written(50);
     signal_database(&cluster, "a", Signal::SIGKILL);
-    writer.goes_on(50);
+    writer.until_written(50);
     let first = writer.stop();
     cluster.until_healthy();
     for member in ALL {
@@ -75,15 +75,15 @@ pub fn survives_failures(make: &EngineSetup) {
     }
     handed_to_one_that_is_late(&cluster);
 
-    let writer = Writer::start(&cluster, 1_000_000);
+    let writer = Writer::direct(&cluster, 1_000_000);
     // The member that had applied the most is the new primary.
     let to = if cluster.status().unwrap()["primary"] == "c" { "b" } else { "c" };
     let others: Vec<_> = ALL.into_iter().filter(|member| *member != to).collect();
     cluster.switchover(&["--to", to]);
     cluster.primary_is(to);
-    writer.goes_on(50);
+    writer.until_written(50);
     cluster.kill_members(&[to]);
-    writer.goes_on(50);
+    writer.until_written(50);
     // Only the remaining members receive the following writes.
     cluster.kill_members(&others);
     let second = writer.stop();
@@ -146,7 +146,7 @@ pub fn written_anywhere(cluster: &Cluster, make: &EngineSetup) {
         Writer::only(cluster, "b", 1_000_000),
         Writer::spread(cluster, "a", 2_000_000),
     ];
-    writers.iter().for_each(|writer| writer.goes_on(50));
+    writers.iter().for_each(|writer| writer.until_written(50));
 
     // Each transaction holds its change briefly, so that it overlaps with one on another member.
     let add = "BEGIN; UPDATE t.c SET n = n + 1 WHERE id = 1; DO SLEEP(0.1); COMMIT";

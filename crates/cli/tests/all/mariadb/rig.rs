@@ -1,6 +1,6 @@
 //! Test fixtures: MariaDB and MySQL clusters, and their clients.
 
-pub use crate::scenario::writer::Writer;
+pub use crate::common::writer::Writer;
 
 use crate::{
     common::{
@@ -27,7 +27,7 @@ pub const APPLICATION: &str = "CREATE USER app@'%' IDENTIFIED BY 'x'; GRANT ALL 
     CREATE DATABASE t; CREATE TABLE t.w (id BIGINT PRIMARY KEY)";
 /// The pause after each row of a writer that runs alongside others. Several writers at full speed
 /// leave a joining member no CPU time to catch up.
-pub const PAUSE: Duration = Duration::from_millis(20);
+const PAUSE: Duration = Duration::from_millis(20);
 
 /// The engine of a cluster.
 #[derive(Clone)]
@@ -162,7 +162,7 @@ pub async fn connect(address: &(String, u16), trust: &Arc<ClientConfig>) -> Resu
 /// The writers of the table `t.w`. Each begins with the row `first`.
 impl Writer {
     /// Writes to the database of whichever member accepts it.
-    pub fn start(cluster: &Cluster, first: i64) -> Self {
+    pub fn direct(cluster: &Cluster, first: i64) -> Self {
         let members = cluster.members.iter().map(|m| (m.address.clone(), m.port)).collect();
         Self::at(members, trust(cluster), first)
     }
@@ -172,25 +172,29 @@ impl Writer {
         Self::at(vec![routed(cluster, member)], trust(cluster), first)
     }
 
+    /// Like `through`, with pauses.
+    pub fn paced(cluster: &Cluster, member: &str, first: i64) -> Self {
+        Self::with_pause(vec![routed(cluster, member)], trust(cluster), first, PAUSE)
+    }
+
     /// Writes with pauses directly to one member's database, even if it is not the primary.
     pub fn only(cluster: &Cluster, member: &str, first: i64) -> Self {
         let member = cluster.member(member);
-        Self::paced(vec![(member.address.clone(), member.port)], trust(cluster), first, PAUSE)
+        Self::with_pause(vec![(member.address.clone(), member.port)], trust(cluster), first, PAUSE)
     }
 
     /// Writes with pauses through one member's read-only port.
     pub fn spread(cluster: &Cluster, member: &str, first: i64) -> Self {
         let (address, port) = routed(cluster, member);
-        Self::paced(vec![(address, port + 1)], trust(cluster), first, PAUSE)
+        Self::with_pause(vec![(address, port + 1)], trust(cluster), first, PAUSE)
     }
 
     /// Connects to these addresses in turn.
     pub fn at(addresses: Vec<(String, u16)>, trust: Arc<ClientConfig>, first: i64) -> Self {
-        Self::paced(addresses, trust, first, Duration::ZERO)
+        Self::with_pause(addresses, trust, first, Duration::ZERO)
     }
 
-    /// Like `at`, with a pause after each row.
-    pub fn paced(
+    fn with_pause(
         addresses: Vec<(String, u16)>,
         trust: Arc<ClientConfig>,
         first: i64,
@@ -207,11 +211,11 @@ impl Writer {
 }
 
 /// Waits until this member has all acknowledged rows. A standby may lag slightly.
-pub fn has_rows(cluster: &Cluster, member: &str, rows: &Rows) {
+pub fn has_rows(cluster: &Cluster, member: &str, rows: &[i64]) {
     assert!(!rows.is_empty(), "nothing was acknowledged");
     crate::common::until(&format!("{member} has all acknowledged rows"), || {
         let there = administer(cluster, member, "SELECT id FROM t.w");
         let there: Rows = there.lines().map(|line| line.parse().unwrap()).collect();
-        there.is_superset(rows).then_some(())
+        rows.iter().all(|row| there.contains(row)).then_some(())
     });
 }

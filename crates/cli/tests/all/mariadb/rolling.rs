@@ -6,9 +6,9 @@ fn restarts_every_server(topology: &'static str) {
     let cluster = cluster_of(&MARIADB, topology, &["a", "b", "c"]);
     let before = cluster.status().unwrap();
     let writer = Writer::through(&cluster, "b", 0);
-    writer.goes_on(10);
+    writer.until_written(10);
     cluster.ok(&["restart", "--rolling"]);
-    writer.goes_on(10);
+    writer.until_written(10);
     let written = writer.stop_without_errors();
     let after = cluster.until_healthy();
     assert_ne!(after["primary"], "a");

@@ -6,8 +6,7 @@ use crate::{
         rotation::secrets,
     },
     mariadb::rig::{
-        EngineSetup, MARIADB, PAUSE, Writer, administer, cluster, cluster_of, has_rows, mysql,
-        routed, trust,
+        EngineSetup, MARIADB, Writer, administer, cluster, cluster_of, has_rows, mysql,
     },
 };
 use sempre_mysql::Session;
@@ -47,9 +46,9 @@ fn rotates(make: &EngineSetup) {
 
     cluster.ok(&["rotate", "--prepare"]);
     let writer = Writer::through(&cluster, "b", 0);
-    writer.goes_on(20);
+    writer.until_written(20);
     cluster.ok(&["rotate", "--yes"]);
-    writer.goes_on(20);
+    writer.until_written(20);
     let written = writer.stop_without_errors();
     assert!(!logs_in(&old.admin));
     for member in ["a", "b"] {
@@ -62,7 +61,7 @@ fn rotates(make: &EngineSetup) {
     cluster.until_healthy();
     cluster.kill_members(&["a"]);
     let writer = Writer::through(&cluster, "b", 1_000_000);
-    writer.goes_on(20);
+    writer.until_written(20);
     writer.stop();
     has_rows(&cluster, cluster.last_change()["primary"].as_str().unwrap(), &written);
 }
@@ -84,11 +83,11 @@ fn rotates_with_a_standby_site(make: &EngineSetup) {
     let west = east.standby_site(vec![spec("x"), spec("y")], &[]);
     // No standby slows this primary down. A writer without pauses would outrun the other site, and
     // would wait in the switchover until that has caught up.
-    let writer = Writer::paced(vec![routed(&east, "a")], trust(&east), 0, PAUSE);
+    let writer = Writer::paced(&east, "a", 0);
     east.ok(&["rotate", "--yes"]);
     west.until_following();
     east.site(&["switchover", "--yes"]);
-    writer.goes_on(20);
+    writer.until_written(20);
     let written = writer.stop_without_errors();
     east.until_following();
     has_rows(&east, "a", &written);

@@ -120,18 +120,18 @@ pub fn carried(make: &EngineSetup) {
         session
     });
     let writer = Writer::through(&cluster, "b", 0);
-    writer.goes_on(50);
+    writer.until_written(50);
     let repairs: Vec<_> = cluster.events().into_iter().map(|e| e["text"].to_string()).collect();
     let repairs: Vec<_> = repairs.iter().filter(|text| text.contains("been restored")).collect();
     assert!(repairs.is_empty(), "a member that joins needs no repair: {repairs:?}");
     cluster.switchover(&["--to", "c"]);
-    writer.goes_on(50);
+    writer.until_written(50);
     let written = writer.stop_without_errors();
 
     let writer = Writer::through(&cluster, "b", 1_000_000);
-    writer.goes_on(50);
+    writer.until_written(50);
     cluster.kill_members(&["c"]);
-    writer.goes_on(50);
+    writer.until_written(50);
     let after = writer.stop();
     let found = runtime.block_on(idle.query("SELECT @who, DATABASE()")).unwrap();
     let values: Vec<_> = found.rows[0].iter().flatten().map(String::as_str).collect();

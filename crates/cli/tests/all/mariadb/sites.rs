@@ -107,13 +107,13 @@ fn switch_over_and_back(make: &EngineSetup, east: &Cluster, west: &Cluster) {
     let writers: Vec<_> =
         ports.map(|(port, n)| Writer::at(vec![port], trust.clone(), n * 1_000_000)).collect();
     for (epoch, to, from) in [(2, west, east), (3, east, west)] {
-        writers.iter().for_each(|writer| writer.goes_on(5));
+        writers.iter().for_each(|writer| writer.until_written(5));
         assert_eq!(east.site(&["switchover", "--yes"])["epoch"], epoch);
         assert_eq!(runtime.block_on(session.query("SELECT @kept")).unwrap().value(), "7");
         from.until_following();
         to.until_healthy();
     }
-    writers.iter().for_each(|writer| writer.goes_on(5));
+    writers.iter().for_each(|writer| writer.until_written(5));
     for written in writers.into_iter().map(Writer::stop_without_errors).collect::<Vec<_>>() {
         has_rows(east, &primary(east), &written);
     }

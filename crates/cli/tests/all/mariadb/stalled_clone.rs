@@ -3,7 +3,7 @@
 use crate::{
     common::{Background, cluster::signal, conditions::warning, processes_below},
     mariadb::{
-        operations::wait_for_value,
+        operations::{LockHolder, wait_for_value},
         rig::{MARIADB, administer, cluster, cluster_of},
     },
 };
@@ -27,6 +27,8 @@ fn stalled_clone_does_not_block_the_donors_clients_and_continues() {
     wait_for_value(&cluster, "b", "SELECT COUNT(*) FROM t.old", "400000");
     let log = cluster.member("a").dir.join("log/mariadb-backup.log");
     fs::remove_file(&log).unwrap();
+    // The donor's backup waits for this session when it takes its lock.
+    let gate = LockHolder::start(&cluster, &MARIADB, "a", "LOCK TABLES t.old WRITE");
     let reinit = cluster.member("a").command().args(["reinit", "b", "--yes"]).spawn();
     let _reinit = Background(reinit.unwrap());
     let unpacker = cluster.until("b unpacks its clone", |cluster| {
@@ -34,12 +36,11 @@ fn stalled_clone_does_not_block_the_donors_clients_and_continues() {
         let line = all.iter().find(|line| line.contains("mbstream"))?;
         line.split(' ').next()?.parse().ok().map(Pid::from_raw)
     });
-    let began = Instant::now();
-    while !fs::read_to_string(&log).unwrap_or_default().contains("BLOCK_DDL") {
-        assert!(began.elapsed() < Duration::from_secs(60), "the donor takes no lock");
-        std::thread::sleep(Duration::from_millis(2));
-    }
+    let waiting = "SELECT COUNT(*) FROM information_schema.PROCESSLIST \
+                   WHERE INFO = 'BACKUP STAGE BLOCK_DDL' AND STATE = 'Waiting for backup lock'";
+    wait_for_value(&cluster, "a", waiting, "1");
     signal(unpacker, Signal::SIGSTOP);
+    gate.release(&cluster, "a");
     administer(&cluster, "a", "SET lock_wait_timeout = 60; ALTER TABLE t.w ADD note INT");
     let finished = cluster.until("the donor's backup ends", |_| {
         fs::read_to_string(&log).ok().filter(|text| text.contains("completed OK"))

@@ -9,10 +9,10 @@ fn fails_over_and_back(make: &EngineSetup, topology: &'static str) {
     let mut cluster = cluster_with(make, topology, zones::members());
     let writer = zones::fails_over_and_back(&mut cluster, |cluster| {
         let writer = Writer::through(cluster, "m2", 0);
-        writer.goes_on(10);
+        writer.until_written(10);
         writer
     });
-    writer.goes_on(10);
+    writer.until_written(10);
     has_rows(&cluster, "m1", &writer.stop());
 }
 

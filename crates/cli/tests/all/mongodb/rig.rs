@@ -4,11 +4,9 @@ use crate::{
     common::{
         cluster::{Cluster, Spec, data},
         told, until,
-    },
-    scenario::{
-        database::{Database, found},
         writer::Writer,
     },
+    scenario::database::{Database, found},
 };
 use nix::unistd::Pid;
 use serde_json::{Value, json};

@@ -51,7 +51,7 @@ fn arbitrator_returns_after_a_data_node_pauses_early_in_its_start() {
 
     signal(data_node(&cluster, "a"), Signal::SIGKILL);
     cluster.until_condition(Condition::NdbDataNodeDown, "node group 0 has one copy");
-    client.goes_on(20);
+    client.until_written(20);
     assert_eq!(data_node(&cluster, "b"), survivor);
     has_rows(&cluster, "b", &client.stop());
 }
@@ -63,7 +63,7 @@ fn shutdown_waits_for_the_arbitrator() {
     let client = writer(&cluster, "b", 1);
     let survivor = pause_early_in_start(&cluster);
     cluster.stop_agent("a");
-    client.goes_on(20);
+    client.until_written(20);
     assert_eq!(data_node(&cluster, "b"), survivor);
     has_rows(&cluster, "b", &client.stop());
 }
@@ -81,12 +81,12 @@ fn witness_outlasts_a_data_node_that_is_shutting_down() {
     cluster.until("the data node has exited", |it| {
         it.status()?["ndb"]["data_nodes"][1]["pid"].is_null().then_some(())
     });
-    client.goes_on(20);
+    client.until_written(20);
     assert_eq!(data_node(&cluster, "a"), survivor);
     // NDB needs no majority of the agents.
     cluster.stop_agent("b");
     cluster.until_condition(Condition::NoLease, "no confirmed lease");
-    client.goes_on(20);
+    client.until_written(20);
     cluster.until_field("/writable", true);
     has_rows(&cluster, "a", &client.stop());
 }

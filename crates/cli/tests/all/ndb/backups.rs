@@ -1,10 +1,7 @@
 //! Backups, drills, and a new cluster from a backup.
 
 use super::rig::{self, writer};
-use crate::{
-    mariadb::rig::{administer, has_rows},
-    scenario::database::Rows,
-};
+use crate::mariadb::rig::{administer, has_rows};
 use sempre_model::Condition;
 use std::{fs, os::unix::fs::PermissionsExt};
 
@@ -39,7 +36,8 @@ fn deleted_cluster_returns_from_a_backup_that_was_taken_under_writes() {
     let client = writer(&cluster, "a", 1);
     let before = client.count();
     cluster.ok(&["backup", "run"]);
-    let written: Rows = client.stop_without_errors().into_iter().take(before).collect();
+    let mut written = client.stop_without_errors();
+    written.truncate(before);
     cluster.ok(&["drill", "restore"]);
     let page = crate::common::http_get(&cluster.member("a").rest(), "/ui/backups").unwrap();
     assert!(page.contains("Each backup restores the data"), "{page}");

@@ -30,7 +30,7 @@ fn failed_nodes_restart_and_sessions_continue() {
         let process = data_node(&cluster, member);
         signal(process, fault);
         cluster.until_condition(Condition::NdbDataNodeDown, "node group 0 has one copy");
-        clients[0].goes_on(20);
+        clients[0].until_written(20);
         cluster.until_healthy();
         assert_ne!(data_node(&cluster, member), process);
     }
@@ -56,7 +56,8 @@ fn lost_node_group_recovers_to_its_checkpoint_and_a_shutdown_loses_nothing() {
     std::thread::sleep(Duration::from_secs(2));
     nodes.into_iter().for_each(|node| signal(node, Signal::SIGKILL));
     cluster.until_field("/writable", false);
-    let written: Rows = client.stop().into_iter().take(on_disk).collect();
+    let mut written = client.stop();
+    written.truncate(on_disk);
     assert!(cluster.until_healthy()["ndb"]["last_down_unix_ms"].is_u64());
     cluster.until_event("all data nodes have stopped");
     has_rows(&cluster, "b", &written);

@@ -2,9 +2,8 @@
 
 use super::rig::{self, data_node, writer};
 use crate::{
-    common::http_get,
+    common::{http_get, writer::Written},
     mariadb::rig::{Writer, administer, has_rows, mysql},
-    scenario::{database::Rows, writer::Written},
 };
 use sempre_model::Condition;
 use std::{
@@ -15,7 +14,7 @@ use std::{
 
 /// Stops a client, and returns its rows. Each of two data nodes may abort the transaction that is in
 /// progress when it shuts down. NDB gives several reasons for that, all under the temporary error 1297.
-pub fn stop_without_outage(client: Writer) -> Rows {
+pub fn stop_without_outage(client: Writer) -> Vec<i64> {
     let Written { rows, errors } = client.finish();
     assert!(
         errors.len() <= 2 && errors.iter().all(|it| it.1.contains("(error 1297)")),
@@ -133,7 +132,7 @@ fn second_node_group_is_added_while_clients_write() {
 
     let client = writer(&cluster, "d", 1_000_000);
     cluster.kill_members(&["a", "c"]);
-    client.goes_on(50);
+    client.until_written(50);
     has_rows(&cluster, "d", &written);
     has_rows(&cluster, "b", &client.stop());
 }

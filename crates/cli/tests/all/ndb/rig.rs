@@ -2,7 +2,7 @@
 
 use crate::{
     common::cluster::{Cluster, Spec, data},
-    mariadb::rig::{APPLICATION, PAUSE, USER, Writer, administer, mysql, routed, trust},
+    mariadb::rig::{APPLICATION, USER, Writer, administer, mysql},
 };
 use nix::unistd::Pid;
 use sempre_model::Condition;
@@ -48,8 +48,8 @@ pub fn start_configured(mut cluster: Cluster) -> Cluster {
 
 /// A client that has begun to write through a member's router.
 pub fn writer(cluster: &Cluster, through: &str, from: i64) -> Writer {
-    let writer = Writer::paced(vec![routed(cluster, through)], trust(cluster), from, PAUSE);
-    writer.goes_on(20);
+    let writer = Writer::paced(cluster, through, from);
+    writer.until_written(20);
     writer
 }
 

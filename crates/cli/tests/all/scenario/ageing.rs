@@ -114,7 +114,7 @@ fn run(database: &Database) {
     cluster.switchover(&["--to", &others[1]]);
     cluster.until_healthy();
     assert_eq!(cluster.until_primary(), others[1]);
-    let acknowledged = database.writer(&cluster, &others[0], 1_000).stop();
+    let acknowledged = Rows::from_iter(database.writer(&cluster, &others[0], 1_000).stop());
     let at_end = database.rows(&cluster, &others[1]).unwrap();
     assert!(at_end.is_superset(&rows) && at_end.is_superset(&acknowledged));
     until_replicated_and_archived(database, &cluster, &at_end);

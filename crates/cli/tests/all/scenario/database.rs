@@ -1,10 +1,10 @@
 //! The clusters and the clients of all engines behind one interface.
 
-use super::writer::Writer;
 use crate::{
     common::{
         cluster::{Cluster, Spec, data},
         timers::patient_options,
+        writer::Writer,
     },
     mariadb::rig::{self as mysql, EngineSetup},
     mongodb::{backups::last_entry, rig as mongodb},
@@ -91,16 +91,13 @@ impl Database {
     pub fn writer(&self, cluster: &Cluster, member: &str, first: u32) -> Writer {
         let first = i64::from(first);
         let writer = match self {
-            Self::Postgresql => Writer::postgresql(&cluster.member(member).read_write(), first + 1),
-            Self::Mysql(..) => {
-                let (at, trust) = (vec![mysql::routed(cluster, member)], mysql::trust(cluster));
-                Writer::paced(at, trust, first, mysql::PAUSE)
-            }
+            Self::Postgresql => return Writer::start(&cluster.member(member).read_write(), first),
+            Self::Mysql(..) => Writer::paced(cluster, member, first),
             Self::Mongodb => {
                 mongodb::writer(mongodb::uri(cluster, member, mongodb::READ_WRITE), first)
             }
         };
-        writer.until_progress();
+        writer.goes_on();
         writer
     }
 

@@ -9,12 +9,12 @@ pub mod differential;
 mod drills;
 mod slow_disk;
 mod unrestorable;
-pub mod writer;
 
 use crate::{
     common::{
         cluster::{Cluster, Spec},
         succeeds, text, until,
+        writer::Writer,
     },
     mariadb::rig::{MARIADB, mysql},
 };
@@ -40,11 +40,12 @@ pub fn until_leader_replaces(cluster: &Cluster, lost: &str) {
     });
 }
 
-/// The rows of the primary, which must include the acknowledged ones.
-fn checked_rows(database: &Database, cluster: &Cluster, acknowledged: &Rows) -> Rows {
+/// Stops a writer, and returns the rows of the primary, which must include the acknowledged ones.
+fn checked_rows(database: &Database, cluster: &Cluster, writer: Writer) -> Rows {
+    let acknowledged = Rows::from_iter(writer.stop());
     let rows = database.rows(cluster, &cluster.until_successor("b")).unwrap();
     assert!(!acknowledged.is_empty());
-    assert_eq!(acknowledged - &rows, Rows::new(), "acknowledged rows are lost");
+    assert_eq!(&acknowledged - &rows, Rows::new(), "acknowledged rows are lost");
     rows
 }
 
@@ -105,23 +106,23 @@ fn run_on(database: &Database, mut cluster: Cluster) {
     let writer = database.writer(&cluster, "c", 0);
     start_archiving(&cluster);
     cluster.ok(&["backup", "run"]);
-    writer.until_progress();
+    writer.goes_on();
 
     cluster.until_healthy();
     cluster.switchover(&["--to", "b"]);
     cluster.primary_is("b");
-    writer.until_progress();
+    writer.goes_on();
 
     cluster.until_healthy();
     cluster.kill_members(&["b"]);
     cluster.until_successor("b");
-    writer.until_progress();
-    let at_target = checked_rows(database, &cluster, &writer.stop());
+    writer.goes_on();
+    let at_target = checked_rows(database, &cluster, writer);
     cluster.run("b");
     let target = quiet_time();
 
     let writer = database.writer(&cluster, "c", 1_000_000);
-    let at_end = checked_rows(database, &cluster, &writer.stop());
+    let at_end = checked_rows(database, &cluster, writer);
     assert!(at_end.is_superset(&at_target) && at_end != at_target);
     until_replicated_and_archived(database, &cluster, &at_end);
     cluster.kill_members(&MEMBERS);

@@ -48,7 +48,7 @@ impl Upgrade {
         self.next_key += 1_000_000;
         let writer = self.database.writer(&self.cluster, router, self.next_key);
         let result = step(&mut self.cluster);
-        writer.until_progress();
+        writer.goes_on();
         self.acknowledged.extend(writer.stop());
         result
     }

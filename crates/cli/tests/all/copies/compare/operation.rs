@@ -90,7 +90,6 @@ fn mariadb_changed_row_is_found_in_a_table_without_key_that_is_being_written() {
     let cluster = start(&database, &["a", "b"]);
     administer(&cluster, "a", "ALTER TABLE t.w DROP PRIMARY KEY; INSERT INTO t.w VALUES (-1)");
     let writer = database.writer(&cluster, "a", 0);
-    writer.until_progress();
     assert_equal(&cluster, &[]);
     administer(&cluster, "b", "SET sql_log_bin = 0; UPDATE t.w SET id = -2 WHERE id = -1");
     let (_, report) = compare(&cluster, &[]);

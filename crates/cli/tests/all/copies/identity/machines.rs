@@ -7,7 +7,7 @@ use crate::{
         http_get,
     },
     mariadb::rig::{MARIADB, mysql},
-    scenario::database::Database,
+    scenario::database::{Database, Rows},
 };
 use sempre_model::Condition;
 use std::{fs, process::Command};
@@ -40,14 +40,14 @@ fn copies_and_removed_member_stop(database: &Database) {
     let writer = database.writer(&cluster, "a", 0);
     for name in ["a", "b"] {
         assert_copy_is_refused(&mut cluster, name);
-        writer.until_progress();
+        writer.goes_on();
     }
     cluster.ok(&["remove", "c", "--yes"]);
     until_refused(&mut cluster, "c", REMOVED);
     assert_eq!(http_get(&cluster.member("c").rest(), "/read-only"), None);
     assert!(fs::read_dir(cluster.data_dir("c")).unwrap().count() > 5, "the data is kept");
-    writer.until_progress();
-    let acknowledged = writer.stop();
+    writer.goes_on();
+    let acknowledged = Rows::from_iter(writer.stop());
     cluster.until("b has every row", |cluster| {
         database.rows(cluster, "b").ok().filter(|rows| rows.is_superset(&acknowledged))
     });
@@ -132,9 +132,9 @@ fn member_moves_and_its_old_machine_is_refused(database: &Database) {
     let writer = database.writer(&cluster, "a", 0);
     cluster.stop("c");
     let moved = copy(&mut cluster, "c");
-    writer.until_progress();
+    writer.goes_on();
     cluster.run(&moved);
-    let acknowledged = writer.stop();
+    let acknowledged = Rows::from_iter(writer.stop());
     cluster.until("the moved member has every row", |cluster| {
         database.rows(cluster, &moved).ok().filter(|rows| rows.is_superset(&acknowledged))
     });

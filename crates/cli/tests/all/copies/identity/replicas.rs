@@ -7,7 +7,7 @@ use crate::{
         cluster::{Cluster, data, query, witness},
     },
     mariadb::rig::{MARIADB, mysql},
-    scenario::database::Database,
+    scenario::database::{Database, Rows},
     upgrade::released::wait_for_sync_set,
 };
 use sempre_model::Condition;
@@ -29,11 +29,10 @@ fn replaced_server_receives_nothing(database: &Database) {
     wait_for_sync_set(&cluster, 2);
 
     let writer = database.writer(&cluster, "b", 0);
-    writer.until_progress();
     cluster.kill_members(&["a"]);
     cluster.until_successor("a");
-    writer.until_progress();
-    let acknowledged = writer.stop();
+    writer.goes_on();
+    let acknowledged = Rows::from_iter(writer.stop());
     cluster.until("the new machine has every row", |cluster| {
         database.rows(cluster, "new").ok().filter(|rows| rows.is_superset(&acknowledged))
     });

@@ -136,7 +136,7 @@ fn mysql_backup_is_refused_during_a_load_with_gtids() {
 
 fn accepts_writes(cluster: &Cluster, member: &str) {
     let writer = Writer::only(cluster, member, 100);
-    writer.goes_on(3);
+    writer.until_written(3);
     writer.stop();
 }
 

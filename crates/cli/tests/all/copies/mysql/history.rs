@@ -5,10 +5,7 @@ use crate::{
     common::cluster::{data, signal},
     mariadb::{
         operations::{count_events, wait_for_event, wait_for_value},
-        rig::{
-            EngineSetup, MARIADB, PAUSE, Writer, administer, cluster, cluster_with, has_rows,
-            mysql, routed, trust,
-        },
+        rig::{EngineSetup, MARIADB, Writer, administer, cluster, cluster_with, has_rows, mysql},
     },
 };
 use nix::{sys::signal::Signal, unistd::Pid};
@@ -27,14 +24,14 @@ fn mysql_flush_on_standbys_causes_no_clone() {
 fn flush_on_standbys(make: &EngineSetup) {
     let mut cluster = cluster(make, &["a", "b", "c"]);
     cluster.until_protected_by(2);
-    let writer = Writer::paced(vec![routed(&cluster, "b")], trust(&cluster), 0, PAUSE);
+    let writer = Writer::paced(&cluster, "b", 0);
     for standby in ["b", "c"] {
         administer(&cluster, standby, "FLUSH PRIVILEGES; FLUSH TABLES");
     }
     for standby in ["b", "c"] {
         wait_for_event(&cluster, standby, "removed from its history");
     }
-    writer.goes_on(20);
+    writer.until_written(20);
     cluster.until_protected_by(2);
 
     // The primary fails before the agents have removed the statements.
@@ -49,7 +46,7 @@ fn flush_on_standbys(make: &EngineSetup) {
         signal(agent, Signal::SIGCONT);
     }
     cluster.until_successor("a");
-    writer.goes_on(20);
+    writer.until_written(20);
     let written = writer.stop();
     for member in ["b", "c"] {
         wait_for_value(&cluster, member, "SELECT MIN(id) FROM t.w", "-1");

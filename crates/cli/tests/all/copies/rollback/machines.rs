@@ -83,13 +83,13 @@ impl Machines {
         self.next_key += 1_000_000;
         let writer = self.database.writer(&self.cluster, &primary, self.next_key);
         for _ in 0..2 {
-            writer.until_progress();
+            writer.goes_on();
             let before = self.watermark(&primary)["written"].as_u64();
             until("the watermark moves", || {
                 self.watermark(&primary)["written"].as_u64().filter(|now| Some(*now) != before)
             });
         }
-        let (acknowledged, rows) = (writer.stop(), self.rows());
+        let (acknowledged, rows) = (Rows::from_iter(writer.stop()), self.rows());
         assert!(!acknowledged.is_empty() && rows.is_superset(&acknowledged));
         rows
     }

@@ -54,19 +54,19 @@ fn group_replication_backup_restores_to_a_time_and_to_a_gtid() {
 fn galera_archive_continues_after_power_failure_and_clone() {
     let mut rig = group(&OF_MARIADB);
     let first = rig.json(&["backup", "run"]);
-    let writer = Writer::start(&rig.cluster, 0);
-    writer.goes_on(50);
+    let writer = Writer::direct(&rig.cluster, 0);
+    writer.until_written(50);
     rig.cluster.kill_members(&["a", "b", "c"]);
     ["a", "b", "c"].into_iter().for_each(|name| rig.cluster.run(name));
-    writer.goes_on(50);
+    writer.until_written(50);
     let primary = rig.cluster.until_healthy()["primary"].clone();
     let cloned = if primary == "c" { "b" } else { "c" };
     rig.cluster.ok(&["reinit", cloned, "--yes"]);
     rig.cluster.until_healthy();
-    writer.goes_on(50);
+    writer.until_written(50);
     rig.cluster.switchover(&["--to", cloned]);
     rig.cluster.primary_is(cloned);
-    writer.goes_on(50);
+    writer.until_written(50);
     let second = rig.json(&["backup", "run"]);
     writer.stop();
     rig.commit("INSERT INTO t.w VALUES (-1)");
@@ -196,11 +196,11 @@ fn standby_catches_up_from_the_repository(make: &EngineSetup) {
     let kept = rig.cluster.data_dir("c").join("kept");
     fs::write(&kept, "").unwrap();
     rig.cluster.kill_members(&["c"]);
-    let writer = Writer::start(&rig.cluster, 0);
-    writer.goes_on(100);
+    let writer = Writer::direct(&rig.cluster, 0);
+    writer.until_written(100);
     rig.cluster.until_silent("c");
     rig.cluster.switchover(&["--to", "b"]);
-    writer.goes_on(100);
+    writer.until_written(100);
     writer.stop();
     rig.commit("INSERT INTO t.w VALUES (-2)");
     purge_logs(&rig.cluster, "b");
@@ -241,8 +241,8 @@ fn killed_backup_leaves_nothing(make: &EngineSetup) {
         let backup = scope.spawn(|| cluster.at("a", &["backup", "run"]));
         let is_copying = || ["files", "data"].iter().any(|name| staging.join(name).exists());
         until("the backup copies", || is_copying().then_some(()));
-        let writer = Writer::start(cluster, 0);
-        writer.goes_on(100);
+        let writer = Writer::direct(cluster, 0);
+        writer.until_written(100);
         writer.stop_without_errors();
         let lock = cluster.member("b").dir.join(make.name).join("backup.lock");
         let has_lock = |worker: &Pid| {

@@ -14,17 +14,17 @@ fn reset(make: &EngineSetup) -> &'static str {
 
 /// The primary has been a standby, so MariaDB still has its position from that time.
 pub fn reset_of_the_primary_loses_no_row(cluster: &Cluster, make: &EngineSetup) {
-    let writer = Writer::start(cluster, 0);
-    writer.goes_on(50);
+    let writer = Writer::direct(cluster, 0);
+    writer.until_written(50);
     cluster.switchover(&["--to", "b"]);
     cluster.until_protected_by(2);
-    writer.goes_on(20);
+    writer.until_written(20);
     administer(cluster, "b", &format!("FLUSH LOCAL BINARY LOGS; {}", reset(make)));
     wait_for_event(cluster, "b", "binary log of the primary was reset");
     for member in ["a", "c"] {
         wait_for_event(cluster, member, "cloned again");
     }
-    writer.goes_on(20);
+    writer.until_written(20);
     let written = writer.stop();
     cluster.until_protected_by(2);
     for member in ["a", "b", "c"] {

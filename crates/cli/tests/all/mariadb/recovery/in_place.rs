@@ -58,8 +58,8 @@ pub fn while_a_member_is_down(mut setup: Setup) {
 /// A restore fails on a damaged repository, and another is cancelled after its member was killed.
 /// Clients write throughout.
 pub fn fails_and_is_cancelled(mut setup: Setup) {
-    let writer = Writer::start(&setup.cluster, 0);
-    writer.goes_on(20);
+    let writer = Writer::direct(&setup.cluster, 0);
+    writer.until_written(20);
     let words = ["restore", "--in-place", "--yes", "--to-backup", "--member", "c"];
     let (packs, away) = (setup.repository().join("packs"), setup.outside.path().join("packs"));
     let rename = |from: &Path, to: &Path| fs::rename(from, to).unwrap();
@@ -80,7 +80,7 @@ pub fn fails_and_is_cancelled(mut setup: Setup) {
     assert!(code != 0 && error.contains("cancelled the restore"), "{error}");
     setup.cluster.run("c");
     setup.until_streaming();
-    writer.goes_on(20);
+    writer.until_written(20);
     let written = writer.stop();
     assert_eq!(setup.primary(), "a");
     ALL.iter().for_each(|member| has_rows(&setup.cluster, member, &written));

@@ -33,11 +33,11 @@ struct Moment {
 }
 
 fn random_moment(writer: &Writer) -> Moment {
-    writer.goes_on(rand::random_range(1..50));
+    writer.until_written(rand::random_range(1..50));
     let (before, earliest) = (writer.count(), now_unix_ms() + RESOLUTION_MS);
     until("a second has passed", || (now_unix_ms() > earliest).then_some(()));
     let moment = Moment { unix_ms: now_unix_ms() - 1, before, after: writer.count() };
-    writer.goes_on(10);
+    writer.until_written(10);
     moment
 }
 
@@ -45,7 +45,7 @@ fn random_moment(writer: &Writer) -> Moment {
 /// before and after that.
 pub fn around_a_failover(mut setup: Setup) -> Setup {
     let first = mark(&setup, -1);
-    let writer = Writer::start(&setup.cluster, 0);
+    let writer = Writer::direct(&setup.cluster, 0);
     let early = random_moment(&writer);
 
     let rate = if setup.make.name == "mysql" { "20MB" } else { "5MB" };
@@ -62,7 +62,7 @@ pub fn around_a_failover(mut setup: Setup) -> Setup {
             (status["repositories"][0]["progress"]["done_bytes"].as_u64()? > 0).then_some(())
         });
         signal_database(cluster, &setup.primary(), Signal::SIGKILL);
-        writer.goes_on(50);
+        writer.until_written(50);
         backup.join().unwrap()
     });
     // The backup of a standby may survive the failover. The restores below then use it.
@@ -79,7 +79,7 @@ pub fn around_a_failover(mut setup: Setup) -> Setup {
     setup.cluster.switchover(&["--to", cloned]);
     setup.cluster.primary_is(cloned);
     let late = random_moment(&writer);
-    let written = Vec::from_iter(writer.stop());
+    let written = writer.stop();
     let second = mark(&setup, -2);
     let last = mark(&setup, -3);
     assert!(written.iter().all(|row| last.rows.contains(row)));

@@ -20,8 +20,8 @@ pub fn from_repository(mut setup: Setup) {
     assert_eq!(setup.restored_rows(&[]), setup.rows());
 
     setup.cluster.ok(&["backup", "run"]);
-    let writer = Writer::start(&setup.cluster, 1_000_000);
-    writer.goes_on(20);
+    let writer = Writer::direct(&setup.cluster, 1_000_000);
+    writer.until_written(20);
     let token = setup.cluster.ok(&["token"]);
     setup.cluster.ok_at("b", &["join", token.trim(), "--from-backup"]);
     setup.cluster.run("b");
@@ -32,7 +32,7 @@ pub fn from_repository(mut setup: Setup) {
     // A commit for which the writer stopped waiting ends before this one.
     setup.insert(-5);
     let rows = setup.rows();
-    assert!(rows.is_superset(&written));
+    assert!(written.iter().all(|row| rows.contains(row)));
     setup.all_have(&["b"], &rows);
     setup.expect_no_clone("b");
 }

@@ -82,9 +82,9 @@ fn migrate(make: &EngineSetup, options: &str) {
     let trust = Arc::new(sempre_net::unverified_client().unwrap());
     let write = |from| Writer::at(vec![("127.0.0.1".into(), port)], trust.clone(), from);
     let writer = write(0);
-    writer.goes_on(10);
+    writer.until_written(10);
     let input = if make.name == "mariadb" { backup(&old) } else { Vec::new() };
-    writer.goes_on(10);
+    writer.until_written(10);
     let mut written = writer.stop();
     if make.name == "mariadb" {
         refused(&uri, b"", "standard input has no backup");
@@ -105,7 +105,7 @@ fn migrate(make: &EngineSetup, options: &str) {
     // Another member takes the place of the standby leader.
     site.ok(&["restart", "--rolling"]);
     let writer = write(500_000);
-    writer.goes_on(10);
+    writer.until_written(10);
     written.extend(writer.stop());
     site.until_following();
     ["m1", "m2"].iter().for_each(|name| has_rows(&site, name, &written));
@@ -115,9 +115,9 @@ fn migrate(make: &EngineSetup, options: &str) {
     site.until_healthy();
     assert_eq!(site.site(&["status"])["role"], "unpaired");
     let writer = Writer::through(&site, "m2", 1_000_000);
-    writer.goes_on(10);
+    writer.until_written(10);
     site.ok(&["switchover", "--yes"]);
-    writer.goes_on(10);
+    writer.until_written(10);
     written.extend(writer.stop());
     site.until_healthy();
     ["m1", "m2"].iter().for_each(|name| has_rows(&site, name, &written));

@@ -64,10 +64,10 @@ fn failovers_at_both_sites(make: &EngineSetup) {
     assert!(clients.ends_with("\t1\n"), "{clients}");
 
     let writer = Writer::through(&east, "a2", 0);
-    writer.goes_on(20);
+    writer.until_written(20);
     east.kill_members(&["a1"]);
     east.primary_is("a2");
-    writer.goes_on(20);
+    writer.until_written(20);
     west.until_field("/site/other/leader", "a2");
     let first = leader(&west);
     let second = if first == "b1" { "b2" } else { "b1" };
@@ -75,7 +75,7 @@ fn failovers_at_both_sites(make: &EngineSetup) {
     until_streams(&west, second, &first);
     west.kill_members(&[&first]);
     until_streams(&west, second, "a2");
-    writer.goes_on(20);
+    writer.until_written(20);
     let written = writer.stop();
     east.run("a1");
     west.run(&first);
