@@ -17,7 +17,8 @@ use crate::{
     backups::{BackupSupervisor, RepositoryAccess, serve_spec},
     compare::Comparer,
     control::{ControlLoop, EVENTS_MAX},
-    hooks::{self, HookRunner},
+    event::Event,
+    hooks::{self, HookRunner, HookTask},
     identity::{Admission, Refusal, SelfCheck, send_claims, watch_other_machines},
     monitor::{
         audit, database::Watcher, database_log, disk, old_data, programs, source, unmanaged,
@@ -35,7 +36,7 @@ use crate::{
 use anyhow::{Context, Result, bail};
 use listen::{addresses, loopback_warnings};
 use notify::Manager;
-use sempre_api::codes;
+use sempre_api::{ApiServer, codes};
 use sempre_backup::serve::Server;
 use sempre_consensus::Consensus;
 use sempre_engine::{ClusterHandle, Host, Instance, OptionalDriver, Registry, member_settings};
@@ -45,14 +46,14 @@ use sempre_model::{Member, MemberId};
 use sempre_net::{Identity, PeerServer, Peers};
 use sempre_route::{Listen, Mode, Router, Table, Threads};
 use std::{
-    path::PathBuf,
+    path::{Path, PathBuf},
     sync::{Arc, Mutex, OnceLock},
     time::Duration,
 };
 use stop::Preparation;
 use tokio::{
     sync::{Notify, mpsc, watch},
-    task::JoinSet,
+    task::{JoinHandle, JoinSet},
 };
 
 /// When the member stops, the shutdown of its database may make no progress for this long.
@@ -81,63 +82,20 @@ pub async fn run(
             codes::CONFIG_FILE.error(format!("{} cannot be used", file.display()), why)
         })?;
     let inherited = sempre_member::Inherited::read(&config)?;
-    let identity = Identity::load(&dir.tls());
-    let identity =
-        Arc::new(identity.with_context(|| {
-            format!("could not load the certificate in {}", dir.tls().display())
-        })?);
-    let my_paths = config.local_member(member_identity.node).paths;
-    let peers = Arc::new(Peers::new(config.name.clone(), my_paths, identity.clone())?);
-    older_peers::refuse(&dir, &member_identity, &peers).await?;
-    dir.create()?;
     let (events_in, events) = mpsc::channel(EVENTS_MAX);
-    let served = Server::new(config.name.as_str(), config.repository.clone(), &dir.served());
-    let repositories = RepositoryAccess {
-        me: config.name.clone(),
-        listen_addresses: config.listen_addresses.clone(),
-        tls: dir.tls(),
-        server: Arc::new(served),
-    };
-
-    send_claims(&identity, member_identity.node, Default::default);
-    let transport = Arc::new(PeerTransport::new(peers.clone()));
-    let consensus =
-        store::open_store(&config, &dir, &mut member_identity, &peers, &transport).await?;
-    let record = consensus.record().borrow().clone();
-    member_settings::check_nat(config.is_behind_nat(), record.topology()).map_err(|why| {
-        codes::CONFIG_FILE.error(format!("{} cannot be used", file.display()), why)
-    })?;
-    transport.set_nodes(&record);
-    peers.set_members(record.members_of_all_sites());
-    let (latest, raft, node) = (consensus.record(), consensus.standing(), member_identity.node);
-    send_claims(&identity, node, move || {
-        let is_only_voter = raft.borrow().voters.iter().eq([&node]);
-        (latest.borrow().clone(), is_only_voter)
-    });
-    let admission = Arc::new(Admission::new(
-        config.name.clone(),
-        peers.clone(),
-        transport.levels.clone(),
-        consensus.clone(),
-    ));
-    let handler = Arc::new(PeerHandler {
-        admission: admission.clone(),
-        driver,
-        events: events_in.clone(),
-        consensus: consensus.clone(),
-        repositories: repositories.server.clone(),
-        service: OnceLock::new(),
-    });
-    let server = serve_peers(&config, &identity, &handler).await?;
+    let network =
+        open_network(&config, &file, &dir, &mut member_identity, &events_in, driver).await?;
+    let PeerHandler { admission, consensus, .. } = &*network.handler;
+    let peers = network.peers.clone();
 
     let guard_dir = dir.run();
     let guard =
         GuardClient::connect_or_spawn(&guard_dir, SpawnBinary::this_program(&guard_dir)).await?;
     let me = member_identity.clone();
     let runs_database = guard.status().borrow().postmaster.is_some();
-    let network = (peers.clone(), identity.clone());
+    let caller = (peers.clone(), network.identity.clone());
     let self_check =
-        SelfCheck::new(config.member(me.node), admission.clone(), network, runs_database)?;
+        SelfCheck::new(config.member(me.node), admission.clone(), caller, runs_database)?;
     let accepted = tokio::select! {
         accepted = self_check.before_start() => Some(accepted),
         _ = stop.wait_for(Option::is_some) => None,
@@ -165,66 +123,21 @@ pub async fn run(
     host.set_member_parameters(parameters);
     let instance = driver.0.map(|driver| driver.open(host.clone())).transpose()?;
     let (mut state, mut notices) =
-        initial_state(driver, &host, instance.as_deref(), &*consensus, member_identity).await;
+        initial_state(driver, &host, instance.as_deref(), &**consensus, member_identity).await;
     let scrubs = crate::scrub::Scrubs::open(host.clone(), instance.clone());
     state.integrity = scrubs.report();
     let (snapshot_in, snapshot) =
         watch::channel(Arc::new(state::snapshot(&state, clock::now_ms())));
 
-    let standalone_routers = StandaloneRouters::default();
-    let routers = Arc::new(Mutex::default());
-    let virtual_ips =
-        virtual_ips::assemble(&host, consensus.clone(), &snapshot, &routers, address_helper);
-    let service = Arc::new(Service {
-        driver,
-        host: host.clone(),
-        instance: instance.clone(),
-        consensus: consensus.clone(),
-        snapshot: snapshot.clone(),
-        identity: identity.clone(),
-        events: events_in.clone(),
-        routers,
-        standalone_routers: standalone_routers.clone(),
-        repositories,
-        commits: CommitStatus { instance: instance.clone(), snapshot: snapshot.clone() },
-        comparer: Comparer::new(
-            host.clone(),
-            instance.clone(),
-            consensus.clone(),
-            snapshot.clone(),
-        ),
-        scrubs,
-        upgrade_checks: crate::service::UpgradeChecks::new(host.clone(), instance.clone()),
-        config_file: ConfigFile::new(file, config.clone()),
-        plan_reports: crate::service::PlanReportStore::open(&dir),
-        virtual_ips,
-        audit: crate::service::AuditStore::open(host.clone()),
-        tie_breaker: TieBreaker::new(host.peers.clone(), consensus.clone(), snapshot.clone()),
-        usage: Default::default(),
-        machines: Default::default(),
-        replay_log: Default::default(),
-        undo: Default::default(),
-        readiness: Default::default(),
-        database_certificate: Default::default(),
-    });
+    let service = new_service(&network, &host, instance, scrubs, &snapshot, file, address_helper);
     let mut sessions = crate::service::SessionMonitor::new(service.clone());
     notices.sessions = sessions.check();
-    let _ = handler.service.set(Arc::downgrade(&service));
-    let rest_transport = rest_tls::transport(&config.rest, identity)?;
-    let listen = addresses(&config, config.ports.rest)?;
-    let console = sempre_console::router;
-    let api = sempre_api::http::serve_with_pages(listen, service.clone(), rest_transport, console)
-        .context("could not open the REST port")?;
-    let threads = config.route.enabled.then(Threads::start).transpose();
-    let threads = threads.context("could not start the routing threads")?;
-    let routers = threads.as_ref().map(|threads| start_routers(&service, threads));
-    let routers = routers.transpose()?.unwrap_or_default();
-    let warm_up = WarmUpTracker::new(&routers, standalone_routers.clone());
-    *service.routers.lock().unwrap_or_else(|e| e.into_inner()) = routers;
+    let _ = network.handler.service.set(Arc::downgrade(&service));
+    let (api, _threads, warm_up) = open_ports(&service)?;
 
-    let mut tasks = start_tasks(&service, transport, reload);
+    let mut tasks = start_tasks(&service, network.transport.clone(), reload);
     tasks.spawn(sessions.run(notices.sessions.clone()));
-    tasks.spawn(watch_other_machines(admission, snapshot.clone(), events_in.clone()));
+    tasks.spawn(watch_other_machines(admission.clone(), snapshot.clone(), events_in.clone()));
     tracing::info!(member = %config.name, node = host.node, "running");
     let hook_task = HookRunner {
         hooks: service.config_file.hooks.subscribe(),
@@ -233,18 +146,14 @@ pub async fn run(
         events: events_in.clone(),
     }
     .start(&dir);
-    let preparation = Preparation {
-        snapshot: snapshot.clone(),
-        consensus: consensus.clone(),
-        events: events_in.clone(),
-    };
+    let standalone_routers = service.standalone_routers.clone();
     let control_loop = ControlLoop {
         state,
         member_identity: me.clone(),
         notices,
         consensus: consensus.clone(),
         host: host.clone(),
-        instance,
+        instance: service.instance.clone(),
         events: events_in,
         snapshot: snapshot_in,
         table: table_in,
@@ -267,9 +176,35 @@ pub async fn run(
     };
     tracing::info!("stopping");
     manager.stopping();
+    let running = Running { server: network.server, api, tasks, hook_task, stop_loop, loop_task };
+    shut_down(&service, running, &stop, broken, refusal.is_some()).await?;
+    refusal.map_or(Ok(()), |refusal| Err(refusal.store(&dir, &me)))
+}
+
+/// The listeners and tasks of a member that runs.
+struct Running {
+    server: PeerServer,
+    api: ApiServer,
+    tasks: JoinSet<()>,
+    hook_task: HookTask,
+    stop_loop: watch::Sender<bool>,
+    loop_task: JoinHandle<State>,
+}
+
+/// Stops the parts in order. `broken` is the cause of a failure of the Raft store.
+async fn shut_down(
+    service: &Service,
+    running: Running,
+    stop: &watch::Receiver<Option<Stop>>,
+    broken: Option<String>,
+    is_refused: bool,
+) -> Result<()> {
+    let Service { driver, host, consensus, .. } = service;
+    let Running { server, api, mut tasks, hook_task, stop_loop, loop_task } = running;
     let how = *stop.borrow();
     if let Some(how) = how {
-        preparation.run(how).await;
+        let (snapshot, events) = (service.snapshot.clone(), service.events.clone());
+        Preparation { snapshot, consensus: consensus.clone(), events }.run(how).await;
     }
     // Routing waits up to a lease term for slow clients. The loop renews the lease meanwhile, so
     // that the next agent starts with a full term.
@@ -285,7 +220,7 @@ pub async fn run(
     if how == Some(Stop::Member) {
         // The loop renews the lease meanwhile, so a long shutdown is not cut short.
         host.stop_database(SHUTDOWN_TIMEOUT).await;
-        stop_nodes(&service).await;
+        stop_nodes(service).await;
     }
     stop_loop.send_replace(true);
     tasks.shutdown().await;
@@ -294,20 +229,20 @@ pub async fn run(
     server.shutdown().await;
     // The supervisor may have ended during a stop of the agent alone.
     let how = *stop.borrow();
-    let stops_database = refusal.is_some() || matches!(how, Some(Stop::Member | Stop::Cluster));
+    let stops_database = is_refused || matches!(how, Some(Stop::Member | Stop::Cluster));
     if stops_database {
         if driver.engine().default_topology().has_separate_nodes() {
             host.stop_database(SHUTDOWN_TIMEOUT).await;
-            stop_nodes(&service).await;
+            stop_nodes(service).await;
         }
         host.shut_down().await;
         if let (Ok(state), Some(instance)) = (&last_state, &service.instance) {
-            watermark::store_final(&dir, state, &**instance).await;
+            watermark::store_final(&host.dir, state, &**instance).await;
         }
     }
     consensus.shutdown().await;
     hook_task.finish(stops_database).await;
-    refusal.map_or(Ok(()), |refusal| Err(refusal.store(&dir, &me)))
+    Ok(())
 }
 
 async fn stop_nodes(service: &Service) {
@@ -331,6 +266,74 @@ fn read_member(config: &Config, dir: &MemberDir) -> Result<MemberIdentity> {
         return Err(codes::CONFIG_FILE.error(what, why).next(next).into());
     }
     Ok(member_identity)
+}
+
+/// The member's connections to its peers. The handler has its Raft node.
+struct Network {
+    identity: Arc<Identity>,
+    peers: Arc<Peers>,
+    transport: Arc<PeerTransport>,
+    handler: Arc<PeerHandler>,
+    server: PeerServer,
+    repositories: RepositoryAccess,
+}
+
+/// Opens the Raft store and the peer port.
+async fn open_network(
+    config: &Config,
+    file: &Path,
+    dir: &MemberDir,
+    member_identity: &mut MemberIdentity,
+    events: &mpsc::Sender<Event>,
+    driver: OptionalDriver,
+) -> Result<Network> {
+    let identity = Identity::load(&dir.tls());
+    let identity =
+        Arc::new(identity.with_context(|| {
+            format!("could not load the certificate in {}", dir.tls().display())
+        })?);
+    let my_paths = config.local_member(member_identity.node).paths;
+    let peers = Arc::new(Peers::new(config.name.clone(), my_paths, identity.clone())?);
+    older_peers::refuse(dir, member_identity, &peers).await?;
+    dir.create()?;
+    let served = Server::new(config.name.as_str(), config.repository.clone(), &dir.served());
+    let repositories = RepositoryAccess {
+        me: config.name.clone(),
+        listen_addresses: config.listen_addresses.clone(),
+        tls: dir.tls(),
+        server: Arc::new(served),
+    };
+
+    send_claims(&identity, member_identity.node, Default::default);
+    let transport = Arc::new(PeerTransport::new(peers.clone()));
+    let consensus = store::open_store(config, dir, member_identity, &peers, &transport).await?;
+    let record = consensus.record().borrow().clone();
+    member_settings::check_nat(config.is_behind_nat(), record.topology()).map_err(|why| {
+        codes::CONFIG_FILE.error(format!("{} cannot be used", file.display()), why)
+    })?;
+    transport.set_nodes(&record);
+    peers.set_members(record.members_of_all_sites());
+    let (latest, raft, node) = (consensus.record(), consensus.standing(), member_identity.node);
+    send_claims(&identity, node, move || {
+        let is_only_voter = raft.borrow().voters.iter().eq([&node]);
+        (latest.borrow().clone(), is_only_voter)
+    });
+    let admission = Arc::new(Admission::new(
+        config.name.clone(),
+        peers.clone(),
+        transport.levels.clone(),
+        consensus.clone(),
+    ));
+    let handler = Arc::new(PeerHandler {
+        admission,
+        driver,
+        events: events.clone(),
+        consensus,
+        repositories: repositories.server.clone(),
+        service: OnceLock::new(),
+    });
+    let server = serve_peers(config, &identity, &handler).await?;
+    Ok(Network { identity, peers, transport, handler, server, repositories })
 }
 
 async fn serve_peers(
@@ -391,6 +394,70 @@ async fn initial_state(
     state.standing = consensus.standing().borrow().clone();
     state.set_guard_status(host.guard.status().borrow().clone(), String::new, clock::now_ms());
     (state, Notices { config_warnings, ..Notices::default() })
+}
+
+fn new_service(
+    network: &Network,
+    host: &Arc<Host>,
+    instance: Option<Arc<dyn Instance>>,
+    scrubs: Arc<crate::scrub::Scrubs>,
+    snapshot: &watch::Receiver<Arc<sempre_engine::AgentSnapshot>>,
+    file: PathBuf,
+    address_helper: sempre_virtual_ip::HelperProcess,
+) -> Arc<Service> {
+    let PeerHandler { driver, consensus, events, .. } = &*network.handler;
+    let routers = Arc::new(Mutex::default());
+    let virtual_ips =
+        virtual_ips::assemble(host, consensus.clone(), snapshot, &routers, address_helper);
+    Arc::new(Service {
+        driver: *driver,
+        host: host.clone(),
+        instance: instance.clone(),
+        consensus: consensus.clone(),
+        snapshot: snapshot.clone(),
+        identity: network.identity.clone(),
+        events: events.clone(),
+        routers,
+        standalone_routers: StandaloneRouters::default(),
+        repositories: network.repositories.clone(),
+        commits: CommitStatus { instance: instance.clone(), snapshot: snapshot.clone() },
+        comparer: Comparer::new(
+            host.clone(),
+            instance.clone(),
+            consensus.clone(),
+            snapshot.clone(),
+        ),
+        scrubs,
+        upgrade_checks: crate::service::UpgradeChecks::new(host.clone(), instance.clone()),
+        config_file: ConfigFile::new(file, host.config.clone()),
+        plan_reports: crate::service::PlanReportStore::open(&host.dir),
+        virtual_ips,
+        audit: crate::service::AuditStore::open(host.clone()),
+        tie_breaker: TieBreaker::new(host.peers.clone(), consensus.clone(), snapshot.clone()),
+        usage: Default::default(),
+        machines: Default::default(),
+        replay_log: Default::default(),
+        undo: Default::default(),
+        readiness: Default::default(),
+        database_certificate: Default::default(),
+    })
+}
+
+/// Opens the REST port and the routing ports. The routers need the threads until they end.
+fn open_ports(service: &Arc<Service>) -> Result<(ApiServer, Option<Threads>, WarmUpTracker)> {
+    let config = &service.host.config;
+    let rest_transport = rest_tls::transport(&config.rest, service.identity.clone())?;
+    let listen = addresses(config, config.ports.rest)?;
+    let console = sempre_console::router;
+    let api = sempre_api::http::serve_with_pages(listen, service.clone(), rest_transport, console)
+        .context("could not open the REST port")?;
+    let threads = config.route.enabled.then(Threads::start).transpose();
+    let threads = threads.context("could not start the routing threads")?;
+    let routers = threads.as_ref().map(|threads| start_routers(service, threads));
+    let routers = routers.transpose()?.unwrap_or_default();
+    let warm_up = WarmUpTracker::new(&routers, service.standalone_routers.clone());
+    *service.routers.lock().unwrap_or_else(|e| e.into_inner()) = routers;
+    Ok((api, threads, warm_up))
 }
 
 /// Opens the read-write port and the read-only port.
