@@ -1,11 +1,8 @@
 //! Scheduled restore drills, which run on an otherwise idle member.
 
 use crate::common::cluster::{Cluster, data};
-use nix::{
-    sys::signal::{Signal, kill},
-    unistd::Pid,
-};
 use sempre_model::Condition;
+use sempre_test_support::process::{self, Signal};
 use serde_json::Value;
 use std::{
     fs,
@@ -94,7 +91,7 @@ fn scheduled_drills_run_and_clean_up() {
         checking.then_some((name, pid))
     };
     let (name, pid) = cluster.until("a drill is under way", waits);
-    kill(Pid::from_raw(worker(pid).unwrap()), Signal::SIGKILL).unwrap();
+    process::signal(worker(pid).unwrap(), Signal::SIGKILL).unwrap();
     cluster.until("the kill is known", |c| proved(c)?["Err"].is_string().then_some(()));
     cluster.until("the server of the killed drill is gone", |_| {
         (!Path::new(&format!("/proc/{pid}")).exists()).then_some(())

@@ -120,7 +120,7 @@ fn walreceiver_below(postmaster: i32) -> i32 {
 }
 
 fn signal(pid: i32, signal: nix::sys::signal::Signal) {
-    nix::sys::signal::kill(nix::unistd::Pid::from_raw(pid), signal).unwrap();
+    sempre_test_support::process::signal(pid, signal).unwrap();
 }
 
 /// With two of three members down, commands fail for lack of quorum. The cluster serves again when

@@ -73,8 +73,8 @@ mod smoke {
         let text = fs::read_to_string(&file).unwrap();
         fs::write(&file, text.replace("\"127.0.2.1\"", "\"127.0.2.1\", \"127.0.3.1\"")).unwrap();
         let agent = pair.ready["members"][0]["agent_pid"].as_i64().unwrap();
-        let agent = nix::unistd::Pid::from_raw(i32::try_from(agent).unwrap());
-        nix::sys::signal::kill(agent, nix::sys::signal::Signal::SIGKILL).unwrap();
+        sempre_test_support::process::signal(agent as i32, nix::sys::signal::Signal::SIGKILL)
+            .unwrap();
         // The client verifies the new name, while the database still listens on the old address.
         let renewed = format!("host=127.0.3.1 hostaddr=127.0.1.1 port={port} {verified}");
         until("the certificate names the new address", || {

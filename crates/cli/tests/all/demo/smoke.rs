@@ -72,8 +72,7 @@ fn three_members_serve_switch_over_and_stop() {
 
     // A killed agent is restarted and reconnects to the same guard.
     let agent = first["agent_pid"].as_i64().unwrap();
-    let pid = nix::unistd::Pid::from_raw(i32::try_from(agent).unwrap());
-    nix::sys::signal::kill(pid, nix::sys::signal::Signal::SIGKILL).unwrap();
+    sempre_test_support::process::signal(agent as i32, nix::sys::signal::Signal::SIGKILL).unwrap();
     let status = until("the agent is back", || {
         demo.status()
             .filter(|s| s["answered_by"] == "m1" && s["agent"]["pid"].as_i64() != Some(agent))

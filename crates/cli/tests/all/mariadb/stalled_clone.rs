@@ -7,10 +7,7 @@ use crate::{
         rig::{MARIADB, administer, cluster, cluster_of},
     },
 };
-use nix::{
-    sys::signal::{Signal, kill},
-    unistd::Pid,
-};
+use nix::{sys::signal::Signal, unistd::Pid};
 use sempre_model::Condition;
 use std::{
     fs,
@@ -65,7 +62,12 @@ fn long_state_transfer_of_galera_is_no_disk_failure() {
         Some(Vec::from_iter(pids.map(Pid::from_raw))).filter(|pids| pids.len() > 1)
     });
     // A subshell may have ended.
-    let send = |what| scripts.iter().filter(|pid| kill(**pid, what).is_ok()).count();
+    let send = |what| {
+        scripts
+            .iter()
+            .filter(|pid| sempre_test_support::process::signal(pid.as_raw(), what).is_ok())
+            .count()
+    };
     send(Signal::SIGSTOP);
     let (server, began) = (cluster.postmaster("c"), Instant::now());
     cluster.until("the disk was checked several times", |cluster| {

@@ -207,7 +207,7 @@ pub fn during_backup(
         assert_ne!(turtle(), before);
         assert_eq!(eval(uri, INTERVAL).unwrap(), 0.0);
         meanwhile(worker, watchdog);
-        let _ = nix::sys::signal::kill(worker, Signal::SIGCONT);
+        let _ = sempre_test_support::process::signal(worker.as_raw(), Signal::SIGCONT);
         backup.join().unwrap()
     })
 }

@@ -53,7 +53,7 @@ fn overloaded_primary_is_not_taken_for_hung() {
         query(&direct, "alter system set pre_auth_delay = 60").unwrap();
         signal(Pid::from_raw(cluster.postmaster("m1").unwrap()), Signal::SIGHUP);
         for pid in of_agent {
-            let _ = nix::sys::signal::kill(Pid::from_raw(pid), Signal::SIGSTOP);
+            let _ = sempre_test_support::process::signal(pid, Signal::SIGSTOP);
         }
         cluster.until_status_says("overloaded");
         thread::sleep(Duration::from_secs(5));
