@@ -146,7 +146,8 @@ pub struct Cluster {
 impl Cluster {
     pub fn new() -> Self {
         // In memory, because a sync on a busy disk takes longer than an election timeout.
-        let dir = tempfile::tempdir_in("/dev/shm").unwrap();
+        let parent = std::env::var_os("TMPDIR").unwrap_or("/dev/shm".into());
+        let dir = tempfile::tempdir_in(parent).unwrap();
         // Shorter than the default, to keep the tests short.
         Self { net: Net::default(), dir, election_min_ms: 300 }
     }
