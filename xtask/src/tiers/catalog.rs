@@ -308,14 +308,14 @@ mod tests {
     }
 
     #[test]
-    fn only_the_seeds_of_the_full_tier_depend_on_the_commit() {
+    fn only_the_new_seeds_depend_on_the_commit() {
         let command = |unit: &Unit| match &unit.work {
             Work::Command(command) => format!("{:?}", command()),
             _ => panic!("{} is not a command", unit.name),
         };
         for (a, b) in seeds(1_000_000).iter().zip(&seeds(2_000_000)) {
             assert_eq!(a.name, b.name);
-            assert_eq!(command(a) == command(b), a.tier == Tier::Quick, "{}", a.name);
+            assert_eq!(command(a) == command(b), !a.is_in("sim::new_seeds"), "{}", a.name);
         }
     }
 }
