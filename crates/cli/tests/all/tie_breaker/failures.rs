@@ -1,8 +1,8 @@
-//! Failures in which a member must not win.
+//! The loss of a member, and failures in which the other must not win.
 
 use super::{SET, paired, stays_standby, until_paired};
 use crate::{
-    common::{cluster::Cluster, copy_dir},
+    common::{bucket::Bucket, cluster::Cluster, copy_dir, http_get, writer::Writer},
     upgrade::rolling::start_writer,
 };
 use sempre_model::Condition;
@@ -14,6 +14,32 @@ fn commit_alone(cluster: &Cluster, row: i64) {
     cluster.until_condition(Condition::OnlyVoter, "a is the only voter");
     cluster.primary_is("a");
     cluster.sql("a", &format!("insert into w values ({row})"));
+}
+
+/// Kills the machine of `a`. The winner `b` then no longer needs the bucket.
+pub fn b_serves_alone(cluster: &mut Cluster, bucket: &Bucket, writer: &Writer) {
+    cluster.kill_members(&["a"]);
+    cluster.primary_is("b");
+    cluster.until_condition(Condition::OnlyVoter, "b is the only voter");
+    assert!(!super::survives_any_member(cluster));
+    bucket.server.always(Some(Fault::Busy));
+    writer.goes_on();
+    let console = http_get(&cluster.member("b").rest(), "/ui").unwrap();
+    assert!(console.contains("Does not survive the loss of b: it is the only voter"), "{console}");
+    bucket.server.always(None);
+}
+
+#[test]
+fn either_member_serves_alone_and_the_other_rejoins() {
+    let (mut cluster, bucket) = paired();
+    let writer = start_writer(&cluster);
+    // The lost member is first the primary, then the standby.
+    for _ in 0..2 {
+        b_serves_alone(&mut cluster, &bucket, &writer);
+        cluster.run("a");
+        until_paired(&cluster);
+    }
+    cluster.has_rows(&writer.stop());
 }
 
 #[test]

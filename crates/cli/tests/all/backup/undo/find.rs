@@ -22,7 +22,8 @@ fn table(name: &str) -> String {
     )
 }
 
-pub fn scenario(shop: &Shop) {
+/// Destroys data in many ways, and checks the search. Returns its result.
+fn search(shop: &Shop) -> Value {
     for name in ["a", "b", "c", "early", "kept"] {
         shop.sql(&table(name));
     }
@@ -137,23 +138,24 @@ pub fn scenario(shop: &Shop) {
         lines(&offline(&["--table", "kept", "--database", "shop", "--min-rows", "999"])),
         ["delete shop public.kept 999", "delete shop public.kept 2001"]
     );
+    all
+}
 
-    // The options lead to the state just before each operation.
-    let last = expected.len() - 1;
-    for (index, database, table, rows) in
-        [(0, "shop", "early", 3000), (2, "shop", "a", 3000), (last, "latin", "", 3000)]
-    {
-        let found = &all["found"][index];
-        let ([option, value], name) = (before(found), format!("{table}_ä"));
-        let done = shop.restore(
-            database,
-            &["--table", found["table"].as_str().unwrap(), option, value, "--into", &name],
-        );
-        assert_eq!(done["rows"], rows);
-        assert_eq!(
-            shop.sql_in(database, &format!("select count(*) from {name}")),
-            rows.to_string()
-        );
+/// Restores the table of an operation under a new name. It must have all its rows.
+fn restore_table(shop: &Shop, found: &Value, name: &str) {
+    let [database, table] = ["database", "table"].map(|key| found[key].as_str().unwrap());
+    let [option, value] = before(found);
+    let done = shop.restore(database, &["--table", table, option, value, "--into", name]);
+    assert_eq!(done["rows"], 3000);
+    assert_eq!(shop.sql_in(database, &format!("select count(*) from {name}")), "3000");
+}
+
+/// The options in the result of a search lead to the state just before each operation.
+pub fn scenario(shop: &Shop) {
+    let all = search(shop);
+    let last = all["found"].as_array().unwrap().len() - 1;
+    for (index, name) in [(0, "early_ä"), (2, "a_ä"), (last, "_ä")] {
+        restore_table(shop, &all["found"][index], name);
     }
     let [option, value] = before(&all["found"][last - 1]);
     shop.restore("copy", &[option, value, "--into", "copy"]);
@@ -188,11 +190,17 @@ fn search_reports_missing_wal_and_continues_at_the_next_backup() {
     assert!(found["notes"].to_string().contains("is missing in the repository"), "{found}");
 }
 
+#[test]
+fn search_leads_to_the_state_before_each_operation() {
+    scenario(&Shop::alone(None));
+}
+
 mod smoke {
     use super::*;
 
     #[test]
     fn search_lists_exactly_the_destructive_transactions() {
-        scenario(&Shop::alone(None));
+        let shop = Shop::alone(None);
+        restore_table(&shop, &search(&shop)["found"][2], "a_ä");
     }
 }
