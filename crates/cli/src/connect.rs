@@ -12,7 +12,7 @@ use sempre_member::{
 };
 use sempre_model::{Member, host_port};
 use sempre_net::{CA_FILE, https_client};
-use serde::Serialize;
+use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use std::{
     fs,
     future::Future,
@@ -257,6 +257,17 @@ pub fn rest_from_here(global: &GlobalOptions, member: &sempre_api::status::Membe
 pub fn rest(member: &Member) -> Vec<String> {
     let port = member.ports.rest;
     member.paths.iter().map(|path| host_port::join(&path.host, port)).collect()
+}
+
+/// The cluster's policy, or the keys of it that `T` has.
+pub async fn policy<T: DeserializeOwned>(client: &Client) -> Result<T, Fail> {
+    #[derive(Deserialize)]
+    struct Config<T> {
+        policy: T,
+    }
+    let config = Config::<T>::deserialize(client.config().await?)
+        .map_err(|why| Fail::new("could not read the cluster's policy", why.to_string(), ""))?;
+    Ok(config.policy)
 }
 
 /// Runs a short-lived command on the current thread.

@@ -2,7 +2,7 @@
 
 use crate::{
     arguments::Location,
-    backup::{location, requests, restore},
+    backup::{location, restore},
     connect::{self, GlobalOptions},
     privileges,
     terminal::{self, fail::Fail, output},
@@ -47,7 +47,7 @@ fn prepare(
     let client = global.client()?;
     let (place, policy) = connect::block_on(async {
         let place = location::from_cluster(global, repository).await?;
-        Ok((place, requests::policy(&global.client()?).await?))
+        Ok((place, connect::policy(&global.client()?).await?))
     })?;
     privileges::become_member(&config)?;
     Ok((place, policy, client))
@@ -296,7 +296,7 @@ pub fn prune(
         let going = listed.verdicts().filter(|verdict| !verdict.is_kept()).count();
         terminal::confirm(yes, &format!("Remove {going} backups and all unreferenced objects?"))?;
         // The rules may have changed meanwhile, and the job that prunes a copy uses the current ones.
-        let policy: Policy = requests::policy(&client).await?;
+        let policy: Policy = connect::policy(&client).await?;
         let status = client.status().await?;
         let primary = primary_timeline(&status).or(primary);
         let live = LiveHistory::new(primary, &client.history().await?);

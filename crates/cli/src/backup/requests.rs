@@ -68,17 +68,6 @@ pub async fn warn_if_unrestorable(client: &Client) {
     }
 }
 
-/// The cluster's policy, or the keys of it that `T` has.
-pub async fn policy<T: DeserializeOwned>(client: &Client) -> Result<T, Fail> {
-    #[derive(Deserialize)]
-    struct Config<T> {
-        policy: T,
-    }
-    let config = Config::<T>::deserialize(client.config().await?)
-        .map_err(|why| Fail::new("could not read the cluster's policy", why.to_string(), ""))?;
-    Ok(config.policy)
-}
-
 /// `sempre backup run` for a file set or an image, or for the database with the default member.
 pub async fn back_up(
     global: &GlobalOptions,

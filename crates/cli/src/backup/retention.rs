@@ -1,6 +1,9 @@
 //! `sempre backup retention`: edits one entry of the policy key `backup_retention`.
 
-use crate::{backup::requests::policy, connect::GlobalOptions, terminal::fail::Fail};
+use crate::{
+    connect::{GlobalOptions, policy},
+    terminal::fail::Fail,
+};
 use sempre_api::{Action, Client};
 use sempre_model::backup::SourceId;
 use std::collections::BTreeMap;

@@ -7,12 +7,11 @@ mod plan;
 mod registration;
 
 use crate::{
-    backup::requests,
     cluster::{
         act, change,
         wait::{Poll, Wait},
     },
-    connect::GlobalOptions,
+    connect::{GlobalOptions, policy},
     terminal::{fail::Fail, output},
 };
 use plan::{Plan, Step};
@@ -179,7 +178,7 @@ async fn settle(client: &Client, expected: &Status, limit: Duration) -> Result<S
     struct LagLimit {
         switchover_max_lag_bytes: u64,
     }
-    let max_lag_bytes = requests::policy::<LagLimit>(client).await?.switchover_max_lag_bytes;
+    let max_lag_bytes = policy::<LagLimit>(client).await?.switchover_max_lag_bytes;
     let mut reported = BTreeSet::new();
     let mut obstacle = "a member sends no heartbeats".to_owned();
     let refused = |why| {

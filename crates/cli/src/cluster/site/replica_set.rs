@@ -1,6 +1,6 @@
 //! A site switchover of a replica set, which is a switchover to a member in the other zone.
 
-use crate::{backup::requests, cluster::change, terminal::fail::Fail};
+use crate::{cluster::change, connect, terminal::fail::Fail};
 use sempre_api::{
     Action, Client, codes,
     render::clean,
@@ -18,7 +18,7 @@ struct Failback {
 /// Moves the primary to the standby site `zone`.
 pub async fn switch(client: &Client, sites: &SiteStatus, zone: &str) -> Result<(), Fail> {
     let refused = |why: &str| Fail::coded(codes::REFUSED, "no site switchover was started", why);
-    let (before, policy) = (client.status().await?, requests::policy::<Failback>(client).await?);
+    let (before, policy) = (client.status().await?, connect::policy::<Failback>(client).await?);
     if !before.has_serving_primary() {
         return Err(refused("no primary is serving")
             .next("If its site is gone, run `sempre site failover`."));
