@@ -4,7 +4,7 @@ use crate::{
     common::{Background, cluster::signal, conditions::warning, processes_below},
     mariadb::{
         operations::{LockHolder, wait_for_value},
-        rig::{MARIADB, administer, cluster, cluster_of},
+        rig::{MARIADB, administer, client, cluster, cluster_of, server_file},
     },
 };
 use nix::{sys::signal::Signal, unistd::Pid};
@@ -24,8 +24,16 @@ fn stalled_clone_does_not_block_the_donors_clients_and_continues() {
     wait_for_value(&cluster, "b", "SELECT COUNT(*) FROM t.old", "400000");
     let log = cluster.member("a").dir.join("log/mariadb-backup.log");
     fs::remove_file(&log).unwrap();
-    // The donor's backup waits for this session when it takes its lock.
-    let gate = LockHolder::start(&cluster, &MARIADB, "a", "LOCK TABLES t.old WRITE");
+    // The donor's backup gets its lock only when this write has ended.
+    let gate = LockHolder::start(&cluster, &MARIADB, "a", "DO GET_LOCK('gate', 0)");
+    let mut write = client(&server_file(&cluster, "a", "sock").unwrap());
+    let write = write.args(["-e", "INSERT INTO t.old SELECT GET_LOCK('gate', 600)"]).spawn();
+    let _write = Background(write.unwrap());
+    let until_waiting = |filter: &str| {
+        let sessions = "SELECT COUNT(*) FROM information_schema.PROCESSLIST";
+        wait_for_value(&cluster, "a", &format!("{sessions} WHERE {filter}"), "1");
+    };
+    until_waiting("STATE = 'User lock'");
     let reinit = cluster.member("a").command().args(["reinit", "b", "--yes"]).spawn();
     let _reinit = Background(reinit.unwrap());
     let unpacker = cluster.until("b unpacks its clone", |cluster| {
@@ -33,9 +41,7 @@ fn stalled_clone_does_not_block_the_donors_clients_and_continues() {
         let line = all.iter().find(|line| line.contains("mbstream"))?;
         line.split(' ').next()?.parse().ok().map(Pid::from_raw)
     });
-    let waiting = "SELECT COUNT(*) FROM information_schema.PROCESSLIST \
-                   WHERE INFO = 'BACKUP STAGE BLOCK_DDL' AND STATE = 'Waiting for backup lock'";
-    wait_for_value(&cluster, "a", waiting, "1");
+    until_waiting("STATE = 'Waiting for backup lock' AND INFO = 'BACKUP STAGE BLOCK_DDL'");
     signal(unpacker, Signal::SIGSTOP);
     gate.release(&cluster, "a");
     administer(&cluster, "a", "SET lock_wait_timeout = 60; ALTER TABLE t.w ADD note INT");
