@@ -6,7 +6,7 @@ use crate::{
 };
 use sempre_api::{Snapshot, conditions::describe, metrics, render::render_status, status::status};
 use sempre_model::{
-    Command, Condition, Phase, SyncSet, Warning,
+    Command, Condition, FeatureLevel, Phase, SyncSet, Warning,
     backup::{InPlace, Stage, TargetPoint},
     cluster_state::Cause,
     command::Change,
@@ -304,4 +304,23 @@ fn warning_of_a_newer_member_is_shown() {
     assert!(text.contains("new of m2 (critical)"), "{text}");
     let page = metrics::render(&snapshot, &[]);
     assert!(page.contains(r#"id="new",subject="m2",severity="critical"} 1"#), "{page}");
+}
+
+#[test]
+fn reinit_waits_for_a_primary_that_refuses_writes() {
+    let mut snapshot = snapshot("m1");
+    let command = Command { at_unix_ms: NOW, change: Change::RequestReinit(id("m2")) };
+    change_record(&mut snapshot, |state| {
+        state.feature_level = FeatureLevel::SUPPORTED;
+        state.apply(&command).unwrap();
+    });
+    change_database(&mut snapshot, "m1", |it| it.not_writable = Some("it is locked".into()));
+    let advises_cancel = |snapshot: &Snapshot| {
+        let warnings = status(snapshot).oddities;
+        let pending = warnings.iter().find(|it| it.is(Condition::ReinitPending)).unwrap();
+        pending.what_to_do.contains("--cancel")
+    };
+    assert!(!status(&snapshot).writable && !advises_cancel(&snapshot));
+    stop(&mut snapshot, "m1");
+    assert!(advises_cancel(&snapshot));
 }

@@ -8,7 +8,7 @@ use super::{
 use crate::{
     codes,
     snapshot::Snapshot,
-    status::{MemberRole, MemberStatus, PathState, Status, health},
+    status::{MemberRole, MemberState, MemberStatus, PathState, Status, health},
     units::{show_bytes, show_distance, show_ms, show_time_short},
 };
 use sempre_decide::rollback::shortfalls;
@@ -93,13 +93,17 @@ pub(super) fn members(
         ));
     }
     if member.reinit_requested {
+        // A primary that refuses writes can still be cloned.
+        let runs =
+            |it: &MemberStatus| it.role == MemberRole::Primary && it.state == MemberState::Running;
+        let has_source = status.has_writable_source() || status.members.iter().any(runs);
         found.push(Condition::ReinitPending.of(name).warning(
             format!("a reinitialization of {name} is pending"),
             "an operator requested it",
             match status.operations.iter().find(|it| {
                 it.kind == Kind::Reinit && !it.mandatory && it.member.as_ref() == Some(name)
             }) {
-                Some(operation) if !status.has_writable_source() => format!(
+                Some(operation) if !has_source => format!(
                     "there is no primary to clone; if the data of {name} are good, run `sempre \
                      operations --cancel {id}`, so that it can be promoted",
                     id = operation.id
