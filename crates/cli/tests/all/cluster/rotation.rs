@@ -104,6 +104,7 @@ fn rotation_survives_kills_a_join_and_a_removal() {
     cluster.place(data("m3"));
     cluster.join("m3");
     cluster.until_field("/raft/voters", 3);
+    cluster.until_field("/members/2/state", "streaming");
     cluster.ok(&["rotate", "--yes"]);
     cluster.until_healthy();
     let (all, writer) = (["m1", "m2", "m3"], Writer::start(&cluster.member("m2").read_write(), 0));
