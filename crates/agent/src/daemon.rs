@@ -40,6 +40,7 @@ use sempre_api::{ApiServer, codes};
 use sempre_backup::serve::Server;
 use sempre_consensus::Consensus;
 use sempre_engine::{ClusterHandle, Host, Instance, OptionalDriver, Registry, member_settings};
+use sempre_fs_util::locked;
 use sempre_guard::{GuardClient, SpawnBinary};
 use sempre_member::{Config, MemberDir, MemberIdentity, clock};
 use sempre_model::{Member, MemberId};
@@ -456,7 +457,7 @@ fn open_ports(service: &Arc<Service>) -> Result<(ApiServer, Option<Threads>, War
     let routers = threads.as_ref().map(|threads| start_routers(service, threads));
     let routers = routers.transpose()?.unwrap_or_default();
     let warm_up = WarmUpTracker::new(&routers, service.standalone_routers.clone());
-    *service.routers.lock().unwrap_or_else(|e| e.into_inner()) = routers;
+    *locked(&service.routers) = routers;
     Ok((api, threads, warm_up))
 }
 

@@ -61,6 +61,7 @@ use sempre_engine::{
     AgentSnapshot, Host, Instance, OptionalDriver,
     validate::{self, configuration},
 };
+use sempre_fs_util::locked;
 use sempre_member::clock;
 use sempre_model::{
     ClusterState, Generation, MemberId, Phase,
@@ -128,7 +129,7 @@ impl Service {
     }
 
     fn routers(&self) -> MutexGuard<'_, Vec<Router>> {
-        self.routers.lock().unwrap_or_else(|e| e.into_inner())
+        locked(&self.routers)
     }
 
     /// Stops client routing. Each client receives a final error message.
@@ -315,7 +316,7 @@ impl Backend for Service {
             },
             seen,
             paths: snapshot.paths.clone(),
-            machines: sempre_fs_util::locked(&self.machines).clone(),
+            machines: locked(&self.machines).clone(),
             agent: AgentView {
                 version: env!("CARGO_PKG_VERSION").to_owned(),
                 pid: std::process::id(),

@@ -14,6 +14,7 @@ use sempre_decide::{
     tie_breaker::{self, Claimant, Request, Step, missed_voter, silence_ms},
 };
 use sempre_engine::AgentSnapshot;
+use sempre_fs_util::locked;
 use sempre_member::clock;
 use sempre_model::{
     ClusterState, MemberId,
@@ -24,7 +25,7 @@ use sempre_model::{
 use sempre_net::Peers;
 use std::{
     collections::BTreeMap,
-    sync::{Arc, Mutex, PoisonError},
+    sync::{Arc, Mutex},
     time::Duration,
 };
 use tokio::{
@@ -145,7 +146,7 @@ impl TieBreaker {
     }
 
     fn claims(&self, state: &ClusterState) -> Result<Claims> {
-        let mut kept = self.claims.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut kept = locked(&self.claims);
         let current = kept.take().filter(|claims| claims.belong_to(state));
         Ok(kept.insert(current.map_or_else(|| Claims::of(state), Ok)?).clone())
     }

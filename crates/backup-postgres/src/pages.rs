@@ -6,12 +6,13 @@
 //! the WAL, so its copy does not matter. An LSN after the end of the backup is impossible, and
 //! excuses nothing.
 
+use sempre_fs_util::locked;
 use sempre_model::Lsn;
 use std::{
     fs::File,
     io,
     os::unix::fs::FileExt,
-    sync::{Arc, Mutex, PoisonError},
+    sync::{Arc, Mutex},
     thread,
     time::Duration,
 };
@@ -185,7 +186,7 @@ impl std::fmt::Display for WrongPages {
 impl BadPages {
     /// The failed pages that were not written between `start` and `stop`.
     pub(crate) fn not_restored_by_wal(&self, start: Lsn, stop: Lsn) -> WrongPages {
-        let bad_pages = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let bad_pages = locked(&self.0);
         let mut wrong: Vec<_> = bad_pages
             .iter()
             .filter(|bad_page| !(start..=stop).contains(&bad_page.position))
@@ -247,7 +248,7 @@ impl PageVerifier {
                 continue;
             }
             let bad_page = BadPage { path: self.path.clone(), number, position: page_lsn(&page) };
-            let mut bad_pages = bad_pages.0.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut bad_pages = locked(&bad_pages.0);
             if bad_pages.len() < BAD_PAGES_MAX {
                 bad_pages.push(bad_page);
             }

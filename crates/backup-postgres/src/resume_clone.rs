@@ -10,6 +10,7 @@ mod wal;
 
 use file::Copier;
 use sempre_backup::{CONTROL_FILE, at_most};
+use sempre_fs_util::locked;
 use sempre_postgres::{Error, Instance, PartialClone, Result, Session, Upstream};
 use std::{
     fs, io,
@@ -63,7 +64,7 @@ async fn complete(
     let total_bytes = files.iter().map(|(_, bytes)| bytes).sum();
     let state = Mutex::new(Resumed { total_bytes, ..Resumed::default() });
     let count = |bytes: u64, reused: u64| {
-        let mut state = state.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut state = locked(&state);
         let before = state.done_bytes;
         state.done_bytes += bytes;
         state.reused_bytes += reused;

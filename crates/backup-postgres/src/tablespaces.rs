@@ -6,13 +6,14 @@
 
 use crate::{Error, Result, extend::timeline_of, segment};
 use sempre_backup::{Backup, Repository, SegmentName, TABLESPACES_DIR};
+use sempre_fs_util::locked;
 use sempre_postgres::{History, TablespaceCreation, WalPages, user_of};
 use std::{
     collections::BTreeMap,
     fs::{self, DirBuilder},
     os::unix::fs::{DirBuilderExt, symlink},
     path::{Path, PathBuf},
-    sync::{Mutex, PoisonError},
+    sync::Mutex,
 };
 
 /// The directories of a copy's tablespaces.
@@ -90,7 +91,7 @@ impl Tablespaces {
     /// Creates the directory and the link of a new tablespace, unless they exist. Returns the directory.
     fn prepare(&self, creation: &TablespaceCreation) -> Result<PathBuf> {
         let oid = creation.oid.to_string();
-        let mut created = self.created.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut created = locked(&self.created);
         let link = self.link(&oid);
         if let Some(place) = created.get(&oid).cloned().or_else(|| fs::read_link(&link).ok()) {
             return Ok(place);
@@ -117,7 +118,7 @@ impl Tablespaces {
     /// Removes what was prepared for tablespaces that were created after the recovery target, or
     /// dropped again.
     pub(crate) fn remove_unused(&self) {
-        for (oid, place) in &*self.created.lock().unwrap_or_else(PoisonError::into_inner) {
+        for (oid, place) in &*locked(&self.created) {
             if fs::read_dir(place).is_ok_and(|mut entries| entries.next().is_none()) {
                 let _ = fs::remove_file(self.link(oid));
                 let _ = fs::remove_dir(self.inside(oid));

@@ -11,6 +11,7 @@ use anyhow::{Context, Result};
 use base64::{Engine as _, engine::general_purpose::STANDARD_NO_PAD};
 use bson::doc;
 use sempre_engine::{Host, LOG_LINES};
+use sempre_fs_util::locked;
 use sempre_member::{
     MemberDir,
     member_dir::{read_json, write_file},
@@ -22,7 +23,7 @@ use std::{
     collections::BTreeMap,
     ops::Deref,
     path::{Path, PathBuf},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex, MutexGuard},
     time::SystemTime,
 };
 use tokio::net::UnixStream;
@@ -106,7 +107,7 @@ impl Server {
     }
 
     pub fn memory(&self) -> MutexGuard<'_, Memory> {
-        self.memory.lock().unwrap_or_else(PoisonError::into_inner)
+        locked(&self.memory)
     }
 
     /// The path of a generated file.
@@ -178,7 +179,7 @@ impl Server {
     pub fn write_certificate(&self) -> Result<()> {
         // A call with an older cluster state must not overwrite the files of a later one.
         static WRITING: Mutex<()> = Mutex::new(());
-        let _writing = WRITING.lock().unwrap_or_else(PoisonError::into_inner);
+        let _writing = locked(&WRITING);
         let record = self.record();
         let cluster = record.cluster.as_ref().context("the cluster is not initialized")?;
         let authority = Authority::from_pem(&cluster.ca_certificate, &cluster.ca_key)?;

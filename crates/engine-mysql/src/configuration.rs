@@ -5,13 +5,14 @@
 
 use crate::{MysqlJob, audit::member_hosts};
 use anyhow::Result;
+use sempre_fs_util::locked;
 use sempre_mysql::{Flavour, Outcome, PROVIDER_OPTIONS, PROXY_NETWORKS, Session, proxy_networks};
 use serde::{Deserialize, Serialize};
 use std::{
     collections::{BTreeMap, BTreeSet},
     fs,
     path::PathBuf,
-    sync::{Mutex, MutexGuard, PoisonError},
+    sync::Mutex,
 };
 
 type Parameters = BTreeMap<String, String>;
@@ -73,14 +74,10 @@ impl Configuration {
         Self { file: Mutex::new(file), state: Mutex::new(state) }
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Changes the state and saves it. The control loop reads the state, so the file is written
     /// without the lock.
     fn update<T>(&self, change: impl FnOnce(&mut State) -> T) -> T {
-        let mut state = self.state();
+        let mut state = locked(&self.state);
         let before = state.saved.clone();
         let result = change(&mut state);
         let has_changed = state.saved != before;
@@ -92,14 +89,14 @@ impl Configuration {
     }
 
     fn save(&self) -> std::io::Result<()> {
-        let file = self.file.lock().unwrap_or_else(PoisonError::into_inner);
-        let bytes = serde_json::to_vec(&self.state().saved)?;
+        let file = locked(&self.file);
+        let bytes = serde_json::to_vec(&locked(&self.state).saved)?;
         sempre_fs_util::write_durably(&file, &bytes, 0o666)
     }
 
     /// Why the server did not start with the cluster's parameters.
     pub fn error(&self) -> Option<String> {
-        self.state().saved.failed.as_ref().map(|(_, error)| error.clone())
+        locked(&self.state).saved.failed.as_ref().map(|(_, error)| error.clone())
     }
 
     /// The next start tries the cluster's parameters again.
@@ -109,7 +106,7 @@ impl Configuration {
 
     /// A server is starting with the option file.
     pub fn starting(&self) {
-        let mut state = self.state();
+        let mut state = locked(&self.state);
         state.starting = Some(state.written.clone());
         state.outcome = Outcome::default();
     }
@@ -128,22 +125,22 @@ impl Configuration {
     /// True once after each start. Some variables are not start-up options, and only a reload sets
     /// them.
     pub fn take_needs_reload(&self) -> bool {
-        std::mem::take(&mut self.state().needs_reload)
+        std::mem::take(&mut locked(&self.state).needs_reload)
     }
 
     /// Has the next audit request a reload.
     pub fn request_reload(&self) {
-        self.state().needs_reload = true;
+        locked(&self.state).needs_reload = true;
     }
 
     /// The parameters of the last successful start.
     pub fn started_with(&self) -> Parameters {
-        self.state().saved.started.clone().unwrap_or_default()
+        locked(&self.state).saved.started.clone().unwrap_or_default()
     }
 
     /// The outcome of the last reload.
     pub fn outcome(&self) -> Outcome {
-        self.state().outcome.clone()
+        locked(&self.state).outcome.clone()
     }
 }
 
@@ -194,7 +191,7 @@ impl MysqlJob {
             outcome.waiting.push(PROVIDER_OPTIONS.into());
         }
         let waiting = outcome.waiting.clone();
-        server.configuration.state().outcome = outcome;
+        locked(&server.configuration.state).outcome = outcome;
         server.scheduler.apply_again();
         Ok(waiting)
     }

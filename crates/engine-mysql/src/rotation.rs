@@ -3,9 +3,10 @@
 
 use crate::{MysqlServer, incarnations};
 use anyhow::{Result, ensure};
+use sempre_fs_util::locked;
 use sempre_model::{ClusterState, MemberId, rotation::Secret};
 use sempre_mysql::ReplicationState;
-use std::sync::{MutexGuard, PoisonError};
+use std::sync::MutexGuard;
 
 /// The replication password that this agent last applied in each place.
 #[derive(Default)]
@@ -20,7 +21,7 @@ pub struct AppliedPasswords {
 
 impl MysqlServer {
     pub(crate) fn applied_passwords(&self) -> MutexGuard<'_, AppliedPasswords> {
-        self.applied_passwords.lock().unwrap_or_else(PoisonError::into_inner)
+        locked(&self.applied_passwords)
     }
 
     /// Whether this standby must reconnect to `upstream` with the new password.

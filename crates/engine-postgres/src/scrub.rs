@@ -23,13 +23,10 @@ use sempre_engine::{
     ClusterHandle,
     scrub::{Noticed, Position, Repair, Scanned, Scrubber},
 };
-use sempre_fs_util::run_blocking;
+use sempre_fs_util::{locked, run_blocking};
 use sempre_model::{Condition, Warning, integrity::Damage};
 use sempre_postgres::ControlState;
-use std::{
-    sync::{Arc, MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::{sync::Arc, time::Duration};
 use tokio::time::{Instant, timeout};
 
 /// The interval between two queries of the checksum failures. Each needs a login.
@@ -143,14 +140,11 @@ impl PostgresServer {
         Ok(DataFiles { dir: self.instance.layout.data_dir.clone(), control })
     }
 
-    fn absent_page(&self) -> MutexGuard<'_, Option<(Damage, std::time::Instant)>> {
-        self.between_jobs.absent_page.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// The warning about a page that the server has recently read beyond the end of its file.
     pub(crate) fn short_file(&self) -> Option<Warning> {
-        let (page, _) =
-            self.absent_page().clone().filter(|(_, at)| at.elapsed() < SHORT_FILE_FOR)?;
+        let (page, _) = locked(&self.between_jobs.absent_page)
+            .clone()
+            .filter(|(_, at)| at.elapsed() < SHORT_FILE_FOR)?;
         let (me, files) = (&self.instance.me, self.data_files().ok()?);
         let place = files.place_of(&page)?;
         run_blocking(|| files.ends_before(&place)).then(|| {
@@ -207,7 +201,8 @@ impl Scrubber for PageScrubber {
             if let Some(place) = run_blocking(|| places.find(|place| files.ends_before(place))) {
                 let mut page = place.damage();
                 self.name(&mut page).await;
-                *self.server.absent_page() = Some((page, std::time::Instant::now()));
+                *locked(&self.server.between_jobs.absent_page) =
+                    Some((page, std::time::Instant::now()));
             }
         }
         if !damage.is_empty() {

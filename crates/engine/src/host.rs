@@ -3,6 +3,7 @@
 use crate::member_settings::{Parameters, merge};
 use anyhow::{Context, Result, bail};
 use sempre_api::codes;
+use sempre_fs_util::locked;
 use sempre_guard::{GuardClient, GuardError, StopMode};
 use sempre_member::{Config, MemberDir};
 use sempre_model::{
@@ -104,12 +105,12 @@ impl Host {
 
     /// The `[parameters]` of the config file, as of the last reload.
     pub fn member_parameters(&self) -> Parameters {
-        self.member_parameters.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        locked(&self.member_parameters).clone()
     }
 
     /// Replaces the member's own parameters with checked ones.
     pub fn set_member_parameters(&self, parameters: Parameters) {
-        *self.member_parameters.lock().unwrap_or_else(PoisonError::into_inner) = parameters;
+        *locked(&self.member_parameters) = parameters;
     }
 
     /// The parameters of this member's server: the cluster's, overridden by the member's own.
@@ -150,12 +151,12 @@ impl Host {
 
     /// The address of the upstream that the standby's configuration names first.
     pub fn upstream_host(&self) -> Option<String> {
-        self.upstream_host.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        locked(&self.upstream_host).clone()
     }
 
     /// Notes the address from which the standby streams.
     pub fn set_upstream_host(&self, host: Option<String>) {
-        *self.upstream_host.lock().unwrap_or_else(PoisonError::into_inner) = host;
+        *locked(&self.upstream_host) = host;
     }
 
     /// The addresses on which the server listens: the member's, and loopback.
@@ -188,12 +189,12 @@ impl Host {
     }
 
     pub(crate) fn note_forced_stop(&self, why: &'static str) {
-        *self.forced_stop.lock().unwrap_or_else(PoisonError::into_inner) = Some(why);
+        *locked(&self.forced_stop) = Some(why);
     }
 
     /// The event for a forced shutdown that has not been reported yet.
     pub(crate) fn forced_stop_event(&self) -> Option<Change> {
-        let why = self.forced_stop.lock().unwrap_or_else(PoisonError::into_inner).take()?;
+        let why = locked(&self.forced_stop).take()?;
         let me = &self.config.name;
         let effect = match self.record().engine() {
             sempre_model::Engine::Postgresql => ", which empties unlogged tables",

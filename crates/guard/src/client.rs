@@ -9,12 +9,13 @@ use crate::{
     },
     spawn::{SpawnBinary, spawn_detached},
 };
+use sempre_fs_util::locked;
 use sempre_model::Generation;
 use std::{
     collections::HashMap,
     io,
     path::{Path, PathBuf},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex, MutexGuard},
     time::Duration,
 };
 use tokio::{
@@ -75,7 +76,7 @@ struct ConnectionState {
 impl Shared {
     fn link(&self) -> MutexGuard<'_, ConnectionState> {
         // No code panics in the middle of an update, so a poisoned lock is still consistent.
-        self.link.lock().unwrap_or_else(PoisonError::into_inner)
+        locked(&self.link)
     }
 
     fn lost(&self, epoch: u64) {

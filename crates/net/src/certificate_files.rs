@@ -5,10 +5,11 @@ use rustls::{
     server::{ClientHello, ResolvesServerCert},
     sign::CertifiedKey,
 };
+use sempre_fs_util::locked;
 use std::{
     fs,
     path::{Path, PathBuf},
-    sync::{Arc, Mutex, PoisonError},
+    sync::{Arc, Mutex},
     time::{Duration, Instant, SystemTime},
 };
 
@@ -43,7 +44,7 @@ impl CertificateFiles {
     /// The certificate to present. The files are checked if the last check is older than `every`.
     fn current(&self, every: Duration) -> Arc<CertifiedKey> {
         // No code panics in the middle of an update, so a poisoned lock is still consistent.
-        let mut loaded = self.loaded.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut loaded = locked(&self.loaded);
         if loaded.checked.elapsed() >= every {
             loaded.checked = Instant::now();
             let modified = modified(&self.paths);

@@ -7,6 +7,7 @@ use http_body_util::Full;
 use hyper::client::conn::http2::{self, SendRequest};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use rustls::{ClientConfig, pki_types::ServerName};
+use sempre_fs_util::locked;
 use socket2::{SockRef, Socket};
 use std::{
     io,
@@ -86,7 +87,7 @@ impl Connection {
     /// Why the connection closed, if known. This is more specific than the error of a single
     /// request.
     pub fn ended(&self) -> Option<String> {
-        self.ended.lock().unwrap_or_else(|e| e.into_inner()).clone()
+        locked(&self.ended).clone()
     }
 }
 
@@ -146,7 +147,7 @@ pub async fn connect(
             Ok(()) => "closed by the peer".to_owned(),
             Err(e) => chain(&e),
         };
-        *told.lock().unwrap_or_else(|e| e.into_inner()) = Some(why);
+        *locked(&told) = Some(why);
     });
     Ok(Connection { sender, driver, ended, socket, traffic })
 }

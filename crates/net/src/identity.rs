@@ -12,6 +12,7 @@ use rustls::{
     pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject},
     sign::CertifiedKey,
 };
+use sempre_fs_util::locked;
 use sempre_model::MemberId;
 use std::{
     fs, io,
@@ -152,7 +153,7 @@ impl Identity {
     pub fn save(&self, dir: &Path) -> Result<(), IdentityError> {
         // Concurrent calls would share the temporary files.
         static SAVING: Mutex<()> = Mutex::new(());
-        let _saving = SAVING.lock().unwrap_or_else(|e| e.into_inner());
+        let _saving = locked(&SAVING);
         let current = self.current();
         fs::create_dir_all(dir).map_err(|source| IdentityError::File {
             doing: "write",
@@ -185,7 +186,7 @@ impl Identity {
     fn install(&self, key: &str, cert: &str, ca_pem: Option<&str>) -> Result<(), IdentityError> {
         // A renewal must not undo a concurrent change of the trusted CAs.
         static INSTALLING: Mutex<()> = Mutex::new(());
-        let _installing = INSTALLING.lock().unwrap_or_else(|e| e.into_inner());
+        let _installing = locked(&INSTALLING);
         let next = check(key, cert, ca_pem.unwrap_or(&self.current().ca_pem))?;
         if next.certified.cert.get(1) != next.trust.authorities.first() {
             return Err(unusable(self.member.as_str(), "its CA no longer signs certificates"));
@@ -203,11 +204,11 @@ impl Identity {
 
     /// Sends a claim with each later call. The receiver finds it in [`crate::Origin`].
     pub fn set_claim(&self, source: ClaimSource) {
-        *self.claim.lock().unwrap_or_else(|e| e.into_inner()) = Some(source);
+        *locked(&self.claim) = Some(source);
     }
 
     pub(crate) fn claim(&self) -> Option<http::HeaderValue> {
-        let claim = self.claim.lock().unwrap_or_else(|e| e.into_inner()).as_ref()?();
+        let claim = locked(&self.claim).as_ref()?();
         http::HeaderValue::from_bytes(&claim).ok()
     }
 

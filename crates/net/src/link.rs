@@ -14,10 +14,11 @@ use crate::{
 use bytes::{Bytes, BytesMut};
 use http::{HeaderName, HeaderValue, Request, StatusCode};
 use http_body_util::{BodyExt, Full};
+use sempre_fs_util::locked;
 use sempre_model::MemberId;
 use std::{
     path::PathBuf,
-    sync::{Arc, Mutex, PoisonError},
+    sync::{Arc, Mutex},
     time::Duration,
 };
 
@@ -73,8 +74,7 @@ struct Open {
 
 impl LinkConnection {
     fn is_usable(&self) -> bool {
-        !self.0.connection.is_closed()
-            && !*self.0.broken.lock().unwrap_or_else(PoisonError::into_inner)
+        !self.0.connection.is_closed() && !*locked(&self.0.broken)
     }
 
     /// Gives the connection up after a fraction of a second of network loss, if the member has
@@ -100,7 +100,7 @@ impl LinkConnection {
         let stalled = || Err((format!("no answer within {} s", within.as_secs()), true));
         let asked = asked.await.unwrap_or_else(stalled);
         asked.map_err(|(why, sent)| {
-            *self.0.broken.lock().unwrap_or_else(PoisonError::into_inner) = true;
+            *locked(&self.0.broken) = true;
             let why = self.0.connection.ended().unwrap_or(why);
             LinkError { why: format!("{}: {why}", self.0.address), sent }
         })

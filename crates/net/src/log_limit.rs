@@ -1,5 +1,6 @@
 //! Rate limit for log lines that unauthenticated clients can cause.
 
+use sempre_fs_util::locked;
 use std::{
     sync::Mutex,
     time::{Duration, Instant},
@@ -26,7 +27,7 @@ struct State {
 impl LogLimit {
     /// If a line may be logged, returns how many were suppressed since the previous one.
     pub fn admit(&self, now: Instant) -> Option<u64> {
-        let mut state = self.state.lock().unwrap_or_else(|e| e.into_inner());
+        let mut state = locked(&self.state);
         if state.began.is_none_or(|began| now.saturating_duration_since(began) >= WINDOW) {
             state.began = Some(now);
             state.lines = 0;

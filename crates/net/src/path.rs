@@ -7,8 +7,9 @@ use crate::{
 };
 use bytes::Bytes;
 use rustls::ClientConfig;
+use sempre_fs_util::locked;
 use std::{
-    sync::{Arc, Mutex, MutexGuard},
+    sync::{Arc, Mutex},
     time::{Duration, Instant},
 };
 use tokio::{
@@ -115,7 +116,7 @@ impl PeerPath {
     }
 
     pub fn state(&self) -> PathState {
-        let inner = self.lock();
+        let inner = locked(&self.inner);
         let connected = matches!(&inner.slot, Slot::Open(open) if !open.connection.is_closed());
         PathState { connected, ..inner.state.clone() }
     }
@@ -207,7 +208,7 @@ impl PeerPath {
     /// Returns the open connection or a new one, and whether it is new.
     async fn open(self: &Arc<Self>) -> Result<(Arc<Open>, bool), String> {
         let mut opening = {
-            let mut inner = self.lock();
+            let mut inner = locked(&self.inner);
             match &inner.slot {
                 Slot::Open(open)
                     if !open.connection.is_closed() && open.epoch == self.identity.epoch() =>
@@ -242,7 +243,7 @@ impl PeerPath {
         let result = connect(&self.target, self.tls.clone(), CONNECT_TIMEOUT, None)
             .await
             .map(|connection| Arc::new(Open { connection, epoch }));
-        self.lock().slot = match &result {
+        locked(&self.inner).slot = match &result {
             Ok(open) => Slot::Open(open.clone()),
             Err(_) => Slot::Idle,
         };
@@ -251,7 +252,7 @@ impl PeerPath {
 
     /// Makes the next call open a new connection. Calls in progress keep the old one.
     fn retire(&self, open: &Arc<Open>) {
-        let mut inner = self.lock();
+        let mut inner = locked(&self.inner);
         if matches!(&inner.slot, Slot::Open(now) if Arc::ptr_eq(now, open)) {
             inner.slot = Slot::Idle;
         }
@@ -259,7 +260,7 @@ impl PeerPath {
 
     fn note_answer(&self, took: Duration, measures: bool) {
         let took_us = u64::try_from(took.as_micros()).unwrap_or(u64::MAX);
-        let mut inner = self.lock();
+        let mut inner = locked(&self.inner);
         inner.state.last_heard = Some(Instant::now());
         inner.state.last_error = None;
         inner.state.failures = 0;
@@ -276,16 +277,12 @@ impl PeerPath {
     }
 
     fn note_failure(&self, why: &str) {
-        let mut inner = self.lock();
+        let mut inner = locked(&self.inner);
         inner.state.failures = inner.state.failures.saturating_add(1);
         inner.state.last_error = Some(why.to_owned());
     }
 
     fn heard_since(&self, moment: Instant) -> bool {
-        self.lock().state.last_heard.is_some_and(|heard| heard >= moment)
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Inner> {
-        self.inner.lock().unwrap_or_else(|e| e.into_inner())
+        locked(&self.inner).state.last_heard.is_some_and(|heard| heard >= moment)
     }
 }

@@ -25,9 +25,10 @@ use rustls::{
     sign::{CertifiedKey, SingleCertAndKey},
     version::TLS13,
 };
+use sempre_fs_util::locked;
 use std::{
     path::{Path, PathBuf},
-    sync::{Arc, LazyLock, Mutex, PoisonError},
+    sync::{Arc, LazyLock, Mutex},
 };
 
 /// The ALPN protocol of peer connections.
@@ -315,7 +316,7 @@ pub fn https_client_by(file: &Path, pem: &str) -> Result<ClientConfig, TrustErro
     https_config(CustomVerifier::new(move |end_entity, intermediates, name, now| {
         // A pipe can be read only once.
         let text = file.is_file().then(|| sempre_fs_util::read_input(&file).ok()).flatten();
-        let mut known = known.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut known = locked(&known);
         if let Some(text) = text.filter(|text| *text != known.0)
             && let Ok(verifier) = verifier_by(&text)
         {

@@ -1,13 +1,14 @@
 //! File helpers with atomic replacement: a crash leaves the old or the new content, never a mix.
 
 use crate::{Error, Result};
+use sempre_fs_util::locked;
 use std::{
     collections::BTreeMap,
     fs,
     hash::{BuildHasher, BuildHasherDefault, DefaultHasher},
     os::unix::fs::{DirBuilderExt, PermissionsExt},
     path::{Path, PathBuf},
-    sync::{Mutex, PoisonError},
+    sync::Mutex,
 };
 
 /// Appends a suffix to a path: `/a/b` + `.c` = `/a/b.c`.
@@ -38,7 +39,7 @@ pub(crate) fn write_atomically(path: &Path, content: &(impl AsRef<[u8]> + ?Sized
 /// Like [`write_atomically`], without syncing. After a host crash the file may be stale or empty,
 /// so use this only for files that are rewritten before they are read again.
 pub(crate) fn write_unsynced(path: &Path, content: &str) -> Result<bool> {
-    let mut written = WRITTEN.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut written = locked(&WRITTEN);
     let changed = replace(path, content.as_bytes(), false)?;
     written.insert(path.to_owned(), hash(content.as_bytes()));
     Ok(changed)
@@ -54,13 +55,13 @@ fn hash(content: &[u8]) -> u64 {
 
 /// Whether a file has changed since this process wrote it with [`write_unsynced`].
 pub(crate) fn was_edited(path: &Path) -> bool {
-    let written = WRITTEN.lock().unwrap_or_else(PoisonError::into_inner);
+    let written = locked(&WRITTEN);
     written.get(path).is_some_and(|known| hash(&fs::read(path).unwrap_or_default()) != *known)
 }
 
 /// Changes a file that [`write_unsynced`] writes. Returns whether anything changed.
 pub(crate) fn edit_unsynced(path: &Path, edit: impl FnOnce(&str) -> String) -> Result<bool> {
-    let _written = WRITTEN.lock().unwrap_or_else(PoisonError::into_inner);
+    let _written = locked(&WRITTEN);
     let text = fs::read_to_string(path).map_err(Error::io("read", path))?;
     replace(path, edit(&text).as_bytes(), false)
 }

@@ -5,13 +5,13 @@
 
 use crate::{channel::Channel, handshake::LOGIN_MAX, server_connection::Greeted};
 use ppp::v2;
-use sempre_route::{origin::Origin, stream::Stream};
+use sempre_route::{lock, origin::Origin, stream::Stream};
 use sempre_wire::my::{Failure, code};
 use std::{
     collections::HashMap,
     io,
     net::{IpAddr, Ipv4Addr, SocketAddr},
-    sync::{Mutex, MutexGuard, PoisonError},
+    sync::Mutex,
     time::Duration,
 };
 use tokio::{
@@ -40,10 +40,6 @@ pub(crate) enum Peer {
 pub(crate) struct Headers(Mutex<HashMap<SocketAddr, Option<Instant>>>);
 
 impl Headers {
-    fn servers(&self) -> MutexGuard<'_, HashMap<SocketAddr, Option<Instant>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Sends the header if the server accepts it, and sets the connection's [`Peer`].
     pub async fn send(&self, server: &mut Greeted, origin: &Origin) -> io::Result<()> {
         let router = server.local.ip().to_canonical();
@@ -66,7 +62,7 @@ impl Headers {
     }
 
     async fn are_accepted(&self, server: SocketAddr) -> bool {
-        let known = self.servers().get(&server).copied();
+        let known = lock(&self.0).get(&server).copied();
         match known {
             Some(None) => return true,
             Some(Some(rejected)) if rejected.elapsed() < REJECTED_FOR => return false,
@@ -75,7 +71,7 @@ impl Headers {
         // Without an answer the header is sent, and the login shows the result.
         let Ok(Some(accepts)) = timeout(PROBE_TIMEOUT, probe(server)).await else { return true };
         if accepts {
-            self.servers().insert(server, None);
+            lock(&self.0).insert(server, None);
         } else {
             self.rejected(server);
         }
@@ -83,7 +79,7 @@ impl Headers {
     }
 
     pub fn rejected(&self, server: SocketAddr) {
-        if self.servers().insert(server, Some(Instant::now())).flatten().is_none() {
+        if lock(&self.0).insert(server, Some(Instant::now())).flatten().is_none() {
             tracing::warn!(
                 %server,
                 "the server does not see client addresses; add this router to proxy_protocol_networks"
@@ -93,7 +89,7 @@ impl Headers {
 
     /// A login has failed for an unknown reason, so the server is probed again.
     pub fn forget(&self, server: SocketAddr) {
-        self.servers().retain(|known, rejected| *known != server || rejected.is_some());
+        lock(&self.0).retain(|known, rejected| *known != server || rejected.is_some());
     }
 }
 

@@ -12,12 +12,13 @@ use crate::{
     server_connection::ServerConnection,
 };
 use sempre_model::MemberId;
+use sempre_route::lock;
 use sempre_wire::my::text::Kill;
 use std::{
     borrow::Cow,
     collections::HashMap,
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc, Mutex,
         atomic::{AtomicBool, Ordering::Relaxed},
     },
 };
@@ -45,11 +46,6 @@ pub(crate) struct Registration<'a> {
 }
 
 impl Kills {
-    fn clients(&self) -> MutexGuard<'_, HashMap<u32, Vec<Client>>> {
-        // No update panics half-way, so a poisoned lock still guards consistent data.
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub fn enter(&self, greeted: u32) -> Registration<'_> {
         let (is_running, is_killed) = <(Arc<AtomicBool>, Arc<AtomicBool>)>::default();
         let client = Client {
@@ -58,7 +54,7 @@ impl Kills {
             is_running: is_running.clone(),
             is_killed: is_killed.clone(),
         };
-        self.clients().entry(greeted).or_default().push(client);
+        lock(&self.0).entry(greeted).or_default().push(client);
         Registration { kills: self, greeted, is_running, is_killed }
     }
 }
@@ -81,7 +77,7 @@ impl Registration<'_> {
     pub fn note_kills(&self, text: &[u8], kills: &[Kill]) {
         for place in kills.iter().filter_map(|kill| kill.connection.clone()) {
             let id = number(text.get(place));
-            for (greeted, clients) in self.kills.clients().iter() {
+            for (greeted, clients) in lock(&self.kills.0).iter() {
                 for client in clients.iter().filter(|client| client.is_running.load(Relaxed)) {
                     let current = client.place.as_ref().map_or(*greeted, |(_, id)| *id);
                     if [*greeted, current].map(u64::from).contains(&id) {
@@ -93,7 +89,7 @@ impl Registration<'_> {
     }
 
     pub fn set_place(&self, user: &[u8], place: Option<(MemberId, u32)>) {
-        let mut clients = self.kills.clients();
+        let mut clients = lock(&self.kills.0);
         if let Some(me) = clients.get_mut(&self.greeted).into_iter().flatten().find(|c| self.is(c))
         {
             (me.user, me.place) = (user.to_vec(), place);
@@ -137,7 +133,7 @@ impl Registration<'_> {
     ) -> Result<u32, QueryError> {
         // The clients that know themselves by this id and have another connection now.
         let (mut moved, mut is_running) = (Vec::new(), false);
-        for client in self.kills.clients().get(&id).into_iter().flatten() {
+        for client in lock(&self.kills.0).get(&id).into_iter().flatten() {
             let Some((member, there)) = client.place.as_ref() else { continue };
             let here = (*member == link.candidate.target.member).then_some(*there);
             if client.user == user && here != Some(id) {
@@ -161,7 +157,7 @@ impl Registration<'_> {
 
 impl Drop for Registration<'_> {
     fn drop(&mut self) {
-        let mut clients = self.kills.clients();
+        let mut clients = lock(&self.kills.0);
         let Some(same) = clients.get_mut(&self.greeted) else { return };
         same.retain(|client| !self.is(client));
         if same.is_empty() {

@@ -7,11 +7,12 @@ use rsa::{
     PrivateKey, PublicKey,
     pkcs8::{DecodePublicKey, EncodePublicKey, LineEnding},
 };
+use sempre_route::lock;
 use sempre_wire::my::{Login, SCRAMBLE, auth::sha2_proves};
 use sha1::Sha1;
 use std::{
     collections::HashMap,
-    sync::{LazyLock, Mutex, MutexGuard, PoisonError},
+    sync::{LazyLock, Mutex},
 };
 use tokio::{sync::Semaphore, task::spawn_blocking};
 
@@ -75,18 +76,14 @@ pub(crate) fn fetches_keys(login: &Login) -> bool {
 pub(crate) struct PasswordCache(Mutex<HashMap<Vec<u8>, Vec<u8>>>);
 
 impl PasswordCache {
-    fn users(&self) -> MutexGuard<'_, HashMap<Vec<u8>, Vec<u8>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// The cached password, if the client's proof matches it.
     pub fn proven(&self, user: &[u8], proof: &[u8], scramble: &[u8; SCRAMBLE]) -> Option<Vec<u8>> {
-        self.users().get(user).filter(|password| sha2_proves(proof, password, scramble)).cloned()
+        lock(&self.0).get(user).filter(|password| sha2_proves(proof, password, scramble)).cloned()
     }
 
     /// Caches a password that a server has accepted.
     pub fn remember(&self, user: &[u8], password: &[u8]) {
-        let mut users = self.users();
+        let mut users = lock(&self.0);
         if users.len() >= USERS_MAX && !users.contains_key(user) {
             users.clear();
         }

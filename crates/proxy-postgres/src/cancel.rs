@@ -13,12 +13,12 @@ use crate::{
     session::Session,
 };
 use sempre_model::MemberId;
-use sempre_route::{Role, Verifier, WAITING_TIMEOUT, local_socket::Address};
+use sempre_route::{Role, Verifier, WAITING_TIMEOUT, local_socket::Address, lock};
 use sempre_wire::pg::{Message, Piece, track::Originator, write};
 use std::{
     collections::HashMap,
     sync::{
-        Arc, Mutex, PoisonError,
+        Arc, Mutex,
         atomic::{
             AtomicBool, AtomicU32, AtomicUsize,
             Ordering::{Acquire, Relaxed, Release},
@@ -95,7 +95,7 @@ impl Cancels {
         let number = || self.next.fetch_add(1, Relaxed) % (LAST_PROCESS - FIRST_PROCESS);
         let process = backend.unwrap_or_else(|| FIRST_PROCESS + 1 + number());
         let state = Arc::new(Mutex::new(State::default()));
-        let mut clients = self.clients.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut clients = lock(&self.clients);
         let secret = loop {
             let secret: Box<[u8]> = (0..length).map(|_| rand::random::<u8>()).collect();
             if !clients.contains_key(&(process, secret.clone())) {
@@ -110,12 +110,12 @@ impl Cancels {
     /// request was sent.
     pub async fn cancel(&self, process: u32, key: &[u8]) -> bool {
         let found = {
-            let clients = self.clients.lock().unwrap_or_else(PoisonError::into_inner);
+            let clients = lock(&self.clients);
             clients.get(&(process, Box::from(key))).cloned()
         };
         let Some(state) = found else { return false };
         let running = {
-            let mut state = state.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut state = lock(&state);
             state.is_cancelled = true;
             let running = if state.guarded { None } else { state.running.clone() };
             // Registered under the lock: if the connection returns to the pool meanwhile, it must
@@ -197,7 +197,7 @@ impl Drop for InFlightCancel {
 impl CancelKey {
     /// Sets the connection that runs the client's queries.
     pub fn runs(&self, at: Option<&ServerConnection>) {
-        let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut state = lock(&self.state);
         state.running = at.and_then(|link| {
             Some(Running {
                 address: link.address.clone()?,
@@ -212,16 +212,16 @@ impl CancelKey {
 
     /// Whether the client has asked to cancel its request, with or without effect.
     pub fn is_cancelled(&self) -> bool {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner).is_cancelled
+        lock(&self.state).is_cancelled
     }
 
     pub fn forget_cancel(&self) {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner).is_cancelled = false;
+        lock(&self.state).is_cancelled = false;
     }
 
     /// Blocks or allows cancel requests.
     pub fn guard(&self, guarded: bool) {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner).guarded = guarded;
+        lock(&self.state).guarded = guarded;
     }
 }
 
@@ -270,7 +270,7 @@ impl Session<'_> {
 
 impl Drop for CancelKey {
     fn drop(&mut self) {
-        let mut clients = self.cancels.clients.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut clients = lock(&self.cancels.clients);
         clients.remove(&(self.process, std::mem::take(&mut self.secret)));
     }
 }

@@ -1,14 +1,14 @@
 //! Access rules: the `pg_hba.conf` reports of members, and a cache for when a member does not
 //! respond.
 
-use crate::Verifier;
+use crate::{Verifier, lock};
 use ipnet::IpNet;
 use sempre_model::MemberId;
 use serde::{Deserialize, Serialize};
 use std::{
     collections::HashMap,
     net::{IpAddr, SocketAddr},
-    sync::{Arc, Mutex, PoisonError},
+    sync::{Arc, Mutex},
 };
 use tokio::time::Instant;
 
@@ -150,7 +150,7 @@ impl Source {
     pub async fn current(&self, member: &MemberId, login: Option<&Login>) -> AccessReport {
         let called = Instant::now();
         let last = {
-            let mut fetches = self.fetches.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut fetches = lock(&self.fetches);
             if fetches.len() >= KEPT_MAX {
                 fetches.clear();
             }
@@ -167,7 +167,7 @@ impl Source {
 
     async fn fetch(&self, member: &MemberId, login: Option<&Login>) -> AccessReport {
         let Some(access) = self.verifier.access(member, login).await? else { return Ok(None) };
-        let mut kept = self.kept.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut kept = lock(&self.kept);
         if kept.len() >= KEPT_MAX {
             kept.clear();
         }
@@ -188,7 +188,7 @@ impl Source {
                 tracing::warn!("cannot read pg_hba.conf of {member}: {why}");
                 return Err(why.to_string());
             }
-            let kept = self.kept.lock().unwrap_or_else(PoisonError::into_inner);
+            let kept = lock(&self.kept);
             let last = kept.get(&(member.clone(), login.cloned())).cloned();
             last.map(Some).ok_or_else(|| format!("cannot read pg_hba.conf of {member}: {why}"))
         })

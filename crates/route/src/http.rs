@@ -1,6 +1,6 @@
 //! A minimal HTTP/1.1 client for the standalone router.
 
-use crate::{connect, probe::Endpoint};
+use crate::{connect, lock, probe::Endpoint};
 use bytes::Bytes;
 use http_body_util::{BodyExt, Empty, Limited};
 use hyper::{Request, StatusCode, client::conn::http1::SendRequest, header};
@@ -8,7 +8,7 @@ use hyper_util::rt::TokioIo;
 use rustls::{ClientConfig, pki_types::ServerName};
 use sempre_model::host_port;
 use std::{
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex},
     time::Duration,
 };
 use tokio::{
@@ -117,12 +117,8 @@ impl Pool {
         Self { token: Default::default(), tls, idle: Mutex::default() }
     }
 
-    fn idle(&self) -> MutexGuard<'_, Vec<(Client, Instant)>> {
-        self.idle.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn take(&self, (host, port): &Endpoint) -> Option<Client> {
-        let mut idle = self.idle();
+        let mut idle = lock(&self.idle);
         idle.retain(|(_, since)| since.elapsed() < IDLE_FOR);
         let at =
             idle.iter().rposition(|(client, _)| client.host == *host && client.port == *port)?;
@@ -148,7 +144,7 @@ impl Pool {
             }
             response => response?,
         };
-        let mut idle = self.idle();
+        let mut idle = lock(&self.idle);
         if idle.len() >= IDLE_MAX {
             idle.remove(0);
         }

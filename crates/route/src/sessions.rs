@@ -2,7 +2,7 @@
 //! routing table invalidates.
 
 use crate::{
-    CutReason, Mode, Role, Table,
+    CutReason, Mode, Role, Table, lock,
     selection::{self, Candidate},
 };
 use futures_util::task::AtomicWaker;
@@ -11,7 +11,7 @@ use std::{
     collections::HashMap,
     future::poll_fn,
     sync::{
-        Arc, Mutex, MutexGuard, OnceLock, PoisonError,
+        Arc, Mutex, MutexGuard, OnceLock,
         atomic::{AtomicBool, AtomicU8, Ordering::Relaxed},
     },
     task::{Context, Poll},
@@ -233,13 +233,13 @@ impl Sessions {
 
     fn inner(&self) -> MutexGuard<'_, Inner> {
         // No update panics half-way, so a poisoned lock still guards consistent data.
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.inner)
     }
 
     /// Locks the registry and applies the newest table. A session may have chosen its server from
     /// that table already, and an older table could reject the choice.
     fn current(&self) -> MutexGuard<'_, Inner> {
-        let mut tables = self.tables.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut tables = lock(&self.tables);
         let newer = {
             let newest = tables.borrow_and_update();
             newest.has_changed().then(|| newest.clone())

@@ -3,9 +3,10 @@
 //! A thousand logins at once share the CPUs of a new primary, so all of them finish late, and the
 //! server answers nobody meanwhile. In turns they take as long in total, but the first finish at once.
 
+use crate::lock;
 use std::{
     collections::BTreeMap,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex, MutexGuard},
     time::Duration,
 };
 use tokio::{
@@ -43,7 +44,7 @@ pub(crate) struct Turn<'a>(&'a Turns, Key);
 impl Turns {
     fn lock(&self) -> MutexGuard<'_, State> {
         // No update panics half-way, so a poisoned lock still guards consistent data.
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.0)
     }
 
     /// Whether a new client would overtake others.

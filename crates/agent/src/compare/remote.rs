@@ -5,13 +5,14 @@ use super::{
     protocol::{COMPARE, Call, Cause, Reply, Request},
 };
 use futures_util::future::join_all;
+use sempre_fs_util::locked;
 use sempre_model::{Generation, MemberId};
 use sempre_net::{CallError, RpcError};
 use serde::de::DeserializeOwned;
 use std::{
     collections::BTreeMap,
     sync::{
-        Mutex, MutexGuard, PoisonError,
+        Mutex,
         atomic::{AtomicU64, Ordering::Relaxed},
     },
     time::Duration,
@@ -137,7 +138,7 @@ impl<'a> Remote<'a> {
         loop {
             let sent = self.send(member, &call).await;
             if sent.is_ok() {
-                self.answered().insert(member.clone(), Instant::now());
+                locked(&self.answered).insert(member.clone(), Instant::now());
             }
             match sent {
                 Ok(Some(reply)) => return reply,
@@ -151,10 +152,6 @@ impl<'a> Remote<'a> {
         }
     }
 
-    fn answered(&self) -> MutexGuard<'_, BTreeMap<MemberId, Instant>> {
-        self.answered.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Whether the call is repeated. A reader that has ended meanwhile has released its locks, and
     /// its successor refuses to unpin, so a late reply cannot lead to a wrong verdict.
     fn may_return(&self, member: &MemberId, error: &anyhow::Error) -> bool {
@@ -166,7 +163,8 @@ impl<'a> Remote<'a> {
                     | CallError::Answered { error: RpcError::Busy(_), .. }
             )
         );
-        is_temporary && self.answered().get(member).is_some_and(|at| at.elapsed() < OUTAGE_MAX)
+        is_temporary
+            && locked(&self.answered).get(member).is_some_and(|at| at.elapsed() < OUTAGE_MAX)
     }
 
     async fn send(&self, member: &MemberId, call: &Call) -> anyhow::Result<Option<Reply>> {

@@ -3,6 +3,7 @@
 use crate::virtual_ip::{Leases, OpenPorts, VirtualIps};
 use sempre_consensus::Consensus;
 use sempre_engine::{AgentSnapshot, Host};
+use sempre_fs_util::locked;
 use sempre_route::Router;
 use sempre_virtual_ip::HelperProcess;
 use std::sync::{Arc, Mutex};
@@ -17,7 +18,7 @@ pub fn assemble(
 ) -> Arc<VirtualIps> {
     let routers = routers.clone();
     let open_ports: OpenPorts = Box::new(move |address| {
-        let mut routers = routers.lock().unwrap_or_else(|e| e.into_inner());
+        let mut routers = locked(&routers);
         routers
             .iter_mut()
             .map(|router| router.listen_on_virtual(address).map_err(|error| error.to_string()))

@@ -14,6 +14,7 @@ use bytes::Bytes;
 use sempre_consensus::Consensus;
 use sempre_decide::{Millis, identity};
 use sempre_engine::AgentSnapshot;
+use sempre_fs_util::locked;
 use sempre_member::clock;
 use sempre_model::{
     ClusterState, Condition, Member, MemberId, Warning,
@@ -23,7 +24,7 @@ use sempre_net::{Peers, RpcError};
 use std::{
     collections::BTreeMap,
     net::IpAddr,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex},
     time::Duration,
 };
 
@@ -52,10 +53,6 @@ pub struct Admission {
     accepted: Mutex<BTreeMap<MemberId, Accepted>>,
     /// The refusals that are not reported yet.
     refused: Mutex<BTreeMap<MemberId, Warning>>,
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl Admission {
@@ -181,14 +178,14 @@ impl Admission {
                 format!("it has a copy of the member directory, and {name} is the machine at {at}"),
                 "disable sempre on the copy, or empty its directories and join it under another name",
             );
-            lock(&self.refused).insert(name.clone(), warning);
+            locked(&self.refused).insert(name.clone(), warning);
         }
         verdict
     }
 
     /// The refusals since the last call.
     pub(super) fn take_refusals(&self) -> Vec<Warning> {
-        std::mem::take(&mut *lock(&self.refused)).into_values().collect()
+        std::mem::take(&mut *locked(&self.refused)).into_values().collect()
     }
 
     fn record(&self) -> Arc<ClusterState> {
@@ -209,12 +206,12 @@ impl Admission {
     }
 
     fn accepted(&self, known: &Member) -> Option<Accepted> {
-        lock(&self.accepted).get(&known.name).filter(|entry| entry.applies_to(known)).cloned()
+        locked(&self.accepted).get(&known.name).filter(|entry| entry.applies_to(known)).cloned()
     }
 
     /// Accepts `run`, unless another agent has the permit for a move.
     fn accept(&self, known: &Member, run: u64, permit_until: Option<Millis>) -> Verdict {
-        let mut accepted = lock(&self.accepted);
+        let mut accepted = locked(&self.accepted);
         let other = accepted.get(&known.name).filter(|e| e.applies_to(known) && e.run != run);
         if other.is_some_and(|other| other.permit_until.is_some()) {
             return moving(&known.name);

@@ -6,11 +6,12 @@
 use super::{FEATURE_LEVEL, REPLAYS};
 use bytes::Bytes;
 use sempre_engine::peer_call::{read, write};
+use sempre_fs_util::locked;
 use sempre_model::{ClusterState, Condition, FeatureLevel, MemberId, Warning};
 use sempre_net::{CallError, Peers, RpcError};
 use std::{
     collections::BTreeMap,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex},
     time::Duration,
 };
 
@@ -36,14 +37,16 @@ impl LevelCheck {
         name: &MemberId,
         within: Duration,
     ) -> Result<(), RpcError> {
-        if self.known().get(name) == Some(&true) {
+        if locked(&self.is_supported).get(name) == Some(&true) {
             return Ok(());
         }
         // The task stores the answer even if the caller's time limit has ended.
         let (this, name) = (self.clone(), name.clone());
         let task = tokio::spawn(async move {
             let is_supported = this.ask(&name, within).await?;
-            if this.known().insert(name.clone(), is_supported) != Some(false) && !is_supported {
+            if locked(&this.is_supported).insert(name.clone(), is_supported) != Some(false)
+                && !is_supported
+            {
                 tracing::warn!(member = %name, "refusing a member with a release before 0.4.0");
             }
             if is_supported { Ok(()) } else { Err(refusal(name)) }
@@ -70,7 +73,7 @@ impl LevelCheck {
 
     /// A warning for each member that was refused when it last answered.
     pub fn warnings(&self, state: &ClusterState) -> Vec<Warning> {
-        let known = self.known();
+        let known = locked(&self.is_supported);
         let refused = state.members.keys().filter(|name| known.get(name) == Some(&false));
         let warning = |name: &MemberId| {
             Condition::AgentTooOld.of(name).warning(
@@ -80,9 +83,5 @@ impl LevelCheck {
             )
         };
         refused.map(warning).collect()
-    }
-
-    fn known(&self) -> MutexGuard<'_, BTreeMap<MemberId, bool>> {
-        self.is_supported.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

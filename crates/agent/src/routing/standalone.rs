@@ -1,10 +1,11 @@
 //! Tracks the standalone routers that poll this member for routing tables.
 
 use sempre_decide::Millis;
+use sempre_fs_util::locked;
 use sempre_member::clock;
 use std::{
     collections::BTreeMap,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex},
 };
 
 /// The most routers that are tracked. At this limit, no table counts as acknowledged by all.
@@ -27,17 +28,17 @@ struct Known {
 impl StandaloneRouters {
     /// Records that a router is warming up sessions for a switchover.
     pub fn warming(&self) {
-        self.known().warmed = Some(clock::now_ms());
+        locked(&self.0).warmed = Some(clock::now_ms());
     }
 
     /// Whether a router reported a warm-up within the last `ms`.
     pub fn have_warmed(&self, ms: u64, now: Millis) -> bool {
-        self.known().warmed.is_some_and(|at| now.saturating_sub(at) < ms)
+        locked(&self.0).warmed.is_some_and(|at| now.saturating_sub(at) < ms)
     }
 
     /// Records that `router` polls for the table after `version`, and so has applied `version`.
     pub fn acknowledge(&self, router: u64, version: u64, now: Millis) {
-        let mut known = self.known();
+        let mut known = locked(&self.0);
         let tables = &mut known.tables;
         tables.retain(|_, (_, at)| now.saturating_sub(*at) < GONE_AFTER_MS);
         if tables.len() < ROUTERS_MAX || tables.contains_key(&router) {
@@ -47,14 +48,10 @@ impl StandaloneRouters {
 
     /// Whether all live routers have applied table `version` or a newer one.
     pub fn all_acknowledged(&self, version: u64, now: Millis) -> bool {
-        let known = self.known();
+        let known = locked(&self.0);
         let tables = &known.tables;
         let gone = |at: Millis| now.saturating_sub(at) >= GONE_AFTER_MS;
         tables.len() < ROUTERS_MAX && tables.values().all(|(has, at)| *has >= version || gone(*at))
-    }
-
-    fn known(&self) -> MutexGuard<'_, Known> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -87,6 +84,6 @@ mod tests {
         assert!(standalone_routers.all_acknowledged(7, 0));
         (0..2).for_each(|more| standalone_routers.acknowledge(u64::MAX - more, 7, 0));
         assert!(!standalone_routers.all_acknowledged(7, 0));
-        assert_eq!(standalone_routers.known().tables.len(), ROUTERS_MAX);
+        assert_eq!(locked(&standalone_routers.0).tables.len(), ROUTERS_MAX);
     }
 }

@@ -8,9 +8,10 @@ use sempre_engine::{
     Host,
     peer_call::{read, write},
 };
+use sempre_fs_util::locked;
 use std::{
     mem::take,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex},
     time::Duration,
 };
 use tokio::{
@@ -58,17 +59,13 @@ impl AuditStore {
         })
     }
 
-    fn lock(&self) -> MutexGuard<'_, Inner> {
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub(super) fn log(&self) -> Arc<AuditLog> {
-        self.lock().log.clone()
+        locked(&self.inner).log.clone()
     }
 
     /// Logs a request that this member has received.
     pub(super) fn add(&self, mut entry: AuditEntry) {
-        let mut inner = self.lock();
+        let mut inner = locked(&self.inner);
         inner.seq += 1;
         entry.seq = inner.seq;
         if entry.result == AuditResult::Refused {
@@ -88,7 +85,7 @@ impl AuditStore {
     }
 
     pub(super) fn merge(&self, entries: Vec<AuditEntry>) {
-        let mut inner = self.lock();
+        let mut inner = locked(&self.inner);
         let new = Arc::make_mut(&mut inner.log).merge(entries);
         inner.unstored.extend(new);
         self.changed.notify_one();
@@ -108,8 +105,8 @@ impl AuditStore {
     pub async fn store(self: Arc<Self>) {
         loop {
             self.changed.notified().await;
-            let new = take(&mut self.lock().unstored);
-            let mut journal = self.journal.lock().unwrap_or_else(PoisonError::into_inner);
+            let new = take(&mut locked(&self.inner).unstored);
+            let mut journal = locked(&self.journal);
             if !new.is_empty()
                 && let Err(error) = journal.store(&new, &self.log().entries)
             {
@@ -128,7 +125,7 @@ impl AuditStore {
             }
             sleep_until(next).await;
             next = Instant::now() + PERIOD;
-            let refusals = take(&mut self.lock().refusals);
+            let refusals = take(&mut locked(&self.inner).refusals);
             for (count, last) in refusals {
                 let Some(last) = last else { continue };
                 let request = format!(

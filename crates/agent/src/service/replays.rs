@@ -8,10 +8,11 @@ use sempre_api::{
     replays::{ReplayCounts, Replays, Sample},
 };
 use sempre_engine::peer_call::{read, write};
+use sempre_fs_util::locked;
 use sempre_member::clock;
 use sempre_model::MemberId;
 use std::{
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex, MutexGuard},
     time::Duration,
 };
 
@@ -40,7 +41,7 @@ struct Samples {
 impl Service {
     /// The samples, after adding what the routers have counted since the last one.
     fn current_samples(&self) -> MutexGuard<'_, Samples> {
-        let mut samples = self.replay_log.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut samples = locked(&self.replay_log.0);
         let counters = view::counters(self.routers().iter()).replays;
         let counts = counters.since(&samples.counters);
         samples.counters = counters;

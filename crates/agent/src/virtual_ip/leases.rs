@@ -6,6 +6,7 @@ use sempre_decide::{
     Millis,
     virtual_ip::lease::{Grants, TERM_MS},
 };
+use sempre_fs_util::locked;
 use sempre_member::clock;
 use sempre_model::{ClusterState, MemberId, virtual_ip::LeaseRequest};
 use sempre_net::Peers;
@@ -41,7 +42,7 @@ impl Leases {
     }
 
     fn grants(&self) -> MutexGuard<'_, Grants> {
-        let mut grants = self.grants.lock().unwrap_or_else(|e| e.into_inner());
+        let mut grants = locked(&self.grants);
         grants.set_voters(&self.consensus.standing().borrow().voters, clock::now_ms());
         grants
     }

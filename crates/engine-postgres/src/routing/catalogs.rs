@@ -3,15 +3,12 @@
 use super::access;
 use crate::PostgresServer;
 use anyhow::{Context, Result, bail};
+use sempre_fs_util::locked;
 use sempre_model::MemberId;
 use sempre_postgres::Session;
 use sempre_proxy_postgres::{Credentials, StoredPassword};
 use sempre_route::{Access, Login};
-use std::{
-    collections::HashMap,
-    sync::{Arc, PoisonError},
-    time::Duration,
-};
+use std::{collections::HashMap, sync::Arc, time::Duration};
 use tokio::{sync::Mutex, time::timeout};
 
 /// The timeout for one lookup.
@@ -69,7 +66,7 @@ impl PostgresServer {
         F: Future<Output = sempre_postgres::Result<T>>,
     {
         let kept = {
-            let mut all = self.catalogs.0.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut all = locked(&self.catalogs.0);
             all.entry(member.clone()).or_default().clone()
         };
         let asked = async {

@@ -3,11 +3,12 @@
 //! servers trust.
 
 use crate::PostgresServer;
+use sempre_fs_util::locked;
 use sempre_net::{Authority, CertError, common_name};
 use sempre_proxy_postgres::CertificateIssuer;
 use std::{
     collections::HashMap,
-    sync::{Arc, Mutex, PoisonError},
+    sync::{Arc, Mutex},
     time::{Duration, Instant},
 };
 
@@ -55,7 +56,7 @@ impl CertificateIssuer for DelegatedCertificates {
     }
 
     fn client_config(&self, name: &str) -> Option<Arc<rustls::ClientConfig>> {
-        let made = || self.made.lock().unwrap_or_else(PoisonError::into_inner);
+        let made = || locked(&self.made);
         let record = self.server.record();
         let ca = &record.cluster.as_ref()?.ca_certificate;
         if let Some((at, issuer, config)) = made().get(name)

@@ -6,11 +6,12 @@
 
 use super::PostgresServer;
 use anyhow::Result;
+use sempre_fs_util::locked;
 use sempre_model::{Generation, Lsn, integrity::Damage};
 use sempre_postgres::{Instance, SequencePositions, Session};
 use std::{
     collections::BTreeSet,
-    sync::{Mutex, MutexGuard, PoisonError},
+    sync::{Mutex, MutexGuard},
     time::{Duration, Instant},
 };
 use tokio::{task::JoinHandle, time::timeout};
@@ -50,11 +51,11 @@ pub struct Unreported {
 
 impl BetweenJobs {
     pub fn unreported(&self) -> MutexGuard<'_, Unreported> {
-        self.unreported.lock().unwrap_or_else(PoisonError::into_inner)
+        locked(&self.unreported)
     }
 
     fn put(&self, session: Option<Session>) -> Option<Session> {
-        let mut place = self.session.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut place = locked(&self.session);
         std::mem::replace(&mut *place, session)
     }
 }
@@ -99,13 +100,13 @@ impl PostgresServer {
 
     /// Starts to read the sequences of a fenced standby, while the next primary is being chosen.
     pub(crate) fn read_sequences_ahead(&self, generation: Generation) {
-        let mut ahead = self.between_jobs.reading.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut ahead = locked(&self.between_jobs.reading);
         *ahead = self.read_sequences(generation).ok().map(|reading| (generation, reading));
     }
 
     /// Returns the reading that began ahead, or starts one.
     pub(crate) fn sequence_reading(&self, generation: Generation) -> Result<SequenceReading> {
-        let mut ahead = self.between_jobs.reading.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut ahead = locked(&self.between_jobs.reading);
         match ahead.take() {
             Some((fenced_for, reading)) if fenced_for == generation => Ok(reading),
             _ => self.read_sequences(generation),

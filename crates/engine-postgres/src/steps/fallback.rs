@@ -6,9 +6,10 @@
 
 use crate::{PostgresJob, PostgresServer};
 use sempre_api::codes;
+use sempre_fs_util::locked;
 use sempre_postgres::parameters::{Configuration, LastGood, Rejection, fatal_message};
 use std::{
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex},
     time::Duration,
 };
 use tokio::time::timeout;
@@ -37,11 +38,7 @@ struct Choice {
 impl Fallback {
     /// Why the server did not start with the cluster's current configuration. Does not block.
     pub fn error(&self) -> Option<String> {
-        self.choice().as_ref()?.error.clone()
-    }
-
-    fn choice(&self) -> MutexGuard<'_, Option<Choice>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        locked(&self.0).as_ref()?.error.clone()
     }
 }
 
@@ -56,7 +53,7 @@ impl PostgresJob {
             instance.last_good().accepted.unwrap_or_default().rules
         });
         let wanted = Configuration { parameters: server.parameters(&self.record), rules };
-        if let Some(choice) = server.fallback.choice().as_ref()
+        if let Some(choice) = locked(&server.fallback.0).as_ref()
             && (&choice.wanted, choice.settings_change) == (&wanted, self.settings_change)
             && (!starting || choice.start_failed)
         {
@@ -83,7 +80,7 @@ impl PostgresJob {
         }
         let (settings_change, result) = (self.settings_change, chosen.clone());
         let choice = Choice { wanted, settings_change, chosen, error, start_failed: false };
-        *server.fallback.choice() = Some(choice);
+        *locked(&server.fallback.0) = Some(choice);
         result
     }
 
@@ -140,7 +137,7 @@ fn store(server: &PostgresServer, last: &LastGood) {
 
 /// Follows the server that was just started until it is ready or has ended.
 pub(crate) fn watch_start(server: Arc<PostgresServer>) {
-    let Some(choice) = server.fallback.choice().clone() else { return };
+    let Some(choice) = locked(&server.fallback.0).clone() else { return };
     let mut status = server.guard.status();
     let pid = status.borrow().postmaster.as_ref().map(|process| process.pid);
     tokio::spawn(async move {
@@ -169,7 +166,7 @@ pub(crate) fn watch_start(server: Arc<PostgresServer>) {
 fn start_failed(server: &PostgresServer, mut choice: Choice) {
     let mut last = server.instance.last_good();
     let Some(started) = last.started.clone().filter(|p| *p != choice.chosen.parameters) else {
-        server.fallback.choice().take_if(|current| current.start_failed);
+        locked(&server.fallback.0).take_if(|current| current.start_failed);
         return;
     };
     let log = server.instance.tail_log(LOG_LINES).join("\n");
@@ -179,5 +176,5 @@ fn start_failed(server: &PostgresServer, mut choice: Choice) {
     choice.chosen.parameters = started;
     last.accepted = Some(choice.chosen.clone());
     store(server, &last);
-    *server.fallback.choice() = Some(Choice { error: Some(error), start_failed: true, ..choice });
+    *locked(&server.fallback.0) = Some(Choice { error: Some(error), start_failed: true, ..choice });
 }

@@ -5,13 +5,11 @@ use super::{FENCE_TIMEOUT, POLL, PostgresJob};
 use crate::catch_up::Archives;
 use anyhow::{Context, Result, bail, ensure};
 use sempre_engine::Outcome;
+use sempre_fs_util::locked;
 use sempre_guard::StopMode;
 use sempre_model::{Lsn, MemberId, Timeline, command::Change};
 use sempre_postgres::Divergence;
-use std::{
-    sync::PoisonError,
-    time::{Duration, Instant},
-};
+use std::time::{Duration, Instant};
 
 /// A standby whose upstream lacks the WAL that it needs is cloned after this time without progress.
 const STALL_LIMIT: Duration = Duration::from_secs(2);
@@ -211,8 +209,7 @@ impl PostgresJob {
             false => STALL_LIMIT,
         };
         {
-            let mut stalled =
-                self.server.between_jobs.stalled.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut stalled = locked(&self.server.between_jobs.stalled);
             stalled.take_if(|(known, _)| *known != end);
             if stalled.get_or_insert((end, Instant::now())).1.elapsed() < limit {
                 return Ok(Vec::new());

@@ -3,14 +3,11 @@
 use crate::PostgresServer;
 use anyhow::Result;
 use sempre_engine::GUARD_TIMEOUT;
+use sempre_fs_util::locked;
 use sempre_guard::StopMode;
 use sempre_model::{Lsn, Member};
 use sempre_postgres::{ReplayState, ReplayWait, Session};
-use std::{
-    convert::Infallible,
-    sync::{Arc, PoisonError},
-    time::Duration,
-};
+use std::{convert::Infallible, sync::Arc, time::Duration};
 use tokio::time::{Instant, sleep, timeout};
 
 const POLL: Duration = Duration::from_millis(25);
@@ -66,7 +63,7 @@ impl PostgresServer {
     /// Notes that replay waits for `restore_command` at `position`, and returns whether it hangs.
     fn restore_hangs(&self, position: Lsn) -> bool {
         let now = std::time::Instant::now();
-        let mut seen = self.between_jobs.restoring.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut seen = locked(&self.between_jobs.restoring);
         let same = seen.filter(|(at, _, last)| *at == position && now - *last < RESTORE_GAP);
         let first = same.map_or(now, |(_, first, _)| first);
         *seen = Some((position, first, now));

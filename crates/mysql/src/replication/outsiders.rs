@@ -9,10 +9,10 @@
 //! can hang MariaDB (seen with 10.11.19), so there the user is locked for the replica's address.
 
 use crate::{ADMIN, ARCHIVER, Flavour, Instance, Result, SYNC, Session, member_of, quoted};
-use sempre_fs_util::log_tail;
+use sempre_fs_util::{locked, log_tail};
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex},
     time::{Duration, Instant},
 };
 use tokio::time::timeout;
@@ -59,13 +59,9 @@ impl Dump {
 pub struct StoppedReplicas(Arc<Mutex<BTreeMap<String, Instant>>>);
 
 impl StoppedReplicas {
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<String, Instant>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Those that have not returned as asynchronous replicas.
     pub fn names(&self) -> BTreeSet<String> {
-        let mut stopped = self.lock();
+        let mut stopped = locked(&self.0);
         stopped.retain(|_, at| at.elapsed() < REPORTED_FOR);
         stopped.keys().cloned().collect()
     }
@@ -100,7 +96,7 @@ impl Outsiders {
         }
         if clients <= dumps.iter().filter(|dump| instance.may_acknowledge(&dump.user)).count() {
             for returned in others.iter().filter(|dump| dump.id > self.newest_at_stop) {
-                instance.shared.stopped_replicas.lock().remove(&returned.name());
+                locked(&instance.shared.stopped_replicas.0).remove(&returned.name());
             }
             self.asynchronous = others.iter().map(|dump| dump.id).collect();
             return Ok(());
@@ -167,7 +163,7 @@ async fn stop(instance: &Instance, session: &mut Session, dump: &Dump, server_id
         return session.kill_dump(dump).await;
     }
     let is_mariadb = session.flavour() == Flavour::Mariadb;
-    if stopped.lock().insert(name.clone(), Instant::now()).is_none() {
+    if locked(&stopped.0).insert(name.clone(), Instant::now()).is_none() {
         let text = format!(
             "the replica {name} (server id {server_id}) was stopped, because it acknowledged commits and is not a member"
         );

@@ -8,9 +8,10 @@
 use crate::{
     ADMIN, Error, Flavour, Instance, Result, Session, repair::reset, server::running::system_users,
 };
+use sempre_fs_util::locked;
 use std::{
     fmt,
-    sync::{Arc, Mutex, PoisonError},
+    sync::{Arc, Mutex},
     time::Duration,
 };
 use tokio::time::sleep;
@@ -57,7 +58,7 @@ pub struct Repairs(Arc<Mutex<Vec<(&'static str, String)>>>);
 impl Repairs {
     /// Adds a repair.
     pub fn report(&self, rule: &'static str, text: String) {
-        let mut list = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut list = locked(&self.0);
         if list.len() >= REPAIRS_MAX {
             tracing::warn!(rule, "{text}");
         } else if list.iter().all(|(_, known)| *known != text) {
@@ -67,7 +68,7 @@ impl Repairs {
 
     /// Returns the repairs and empties the list.
     pub fn take(&self) -> Vec<(&'static str, String)> {
-        std::mem::take(&mut self.0.lock().unwrap_or_else(PoisonError::into_inner))
+        std::mem::take(&mut locked(&self.0))
     }
 }
 
@@ -203,8 +204,7 @@ impl Instance {
         }
         self.remove_account_script();
         session.repairs = self.shared.repairs.clone();
-        *self.shared.password.lock().unwrap_or_else(PoisonError::into_inner) =
-            Some(password.to_owned());
+        *locked(&self.shared.password) = Some(password.to_owned());
         Ok(session)
     }
 
@@ -272,7 +272,7 @@ impl Instance {
                 "{cause}; the account `{ADMIN}` could not be repaired: {error}"
             ))
         })?;
-        *self.shared.repaired_password.lock().unwrap_or_else(PoisonError::into_inner) = stored;
+        *locked(&self.shared.repaired_password) = stored;
         let text = format!("the account `{ADMIN}` was changed and has been restored: {cause}");
         self.shared.repairs.report("repair-account", text);
         Ok(())
@@ -281,7 +281,7 @@ impl Instance {
     /// The stored password that the last repair of the agent's account has left, once. MySQL salts
     /// it, so it differs after each repair.
     pub fn take_repaired_password(&self) -> Option<String> {
-        self.shared.repaired_password.lock().unwrap_or_else(PoisonError::into_inner).take()
+        locked(&self.shared.repaired_password).take()
     }
 
     /// Keeps one connection free for privileged accounts for this long, so that a standby or

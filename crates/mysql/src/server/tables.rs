@@ -1,9 +1,10 @@
 //! Background scan for tables that replication cannot keep safe.
 
 use crate::{Instance, Result};
+use sempre_fs_util::locked;
 use sempre_model::Topology;
 use std::{
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex},
     time::{Duration, Instant},
 };
 
@@ -70,7 +71,7 @@ impl Tables {
 
     /// The tables that the last scan found. Starts another scan if one is due.
     pub fn unsupported(&self) -> Vec<String> {
-        let mut state = lock(&self.state);
+        let mut state = locked(&self.state);
         let now = Instant::now();
         if !state.running && now >= *state.next.get_or_insert(now + FIRST_AFTER) {
             state.running = true;
@@ -86,7 +87,7 @@ impl Tables {
             let began = Instant::now();
             let result = scan(&instance, &password, query).await;
             let ended = Instant::now();
-            let mut state = lock(&state);
+            let mut state = locked(&state);
             match result {
                 Ok(scan) => state.last = scan,
                 Err(error) => tracing::debug!(%error, "could not scan for unsupported tables"),
@@ -95,10 +96,6 @@ impl Tables {
             state.next = Some(ended + pause(ended - began, state.last.tables));
         }
     }
-}
-
-fn lock(state: &Mutex<ScanState>) -> MutexGuard<'_, ScanState> {
-    state.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 fn pause(scan_time: Duration, tables: u32) -> Duration {

@@ -18,6 +18,7 @@ use http::{Method, Request, Response};
 use http_body_util::{BodyExt, Full};
 use hyper::{body::Incoming, server::conn::http2, service::service_fn};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use sempre_fs_util::locked;
 use sempre_model::MemberId;
 use socket2::SockRef;
 use std::{
@@ -79,7 +80,7 @@ impl Shared {
     /// member and one for all unauthenticated clients.
     fn permits(&self, member: Option<&MemberId>) -> Arc<Semaphore> {
         let most = if member.is_some() { CALLS_PER_MEMBER_MAX } else { UNAUTHENTICATED_CALLS_MAX };
-        let mut callers = self.callers.lock().unwrap_or_else(|e| e.into_inner());
+        let mut callers = locked(&self.callers);
         callers.entry(member.cloned()).or_insert_with(|| Arc::new(Semaphore::new(most))).clone()
     }
 }
@@ -123,7 +124,7 @@ pub async fn serve(
     let socket = Mutex::new(socket);
     let service = service_fn(move |request: Request<Incoming>| {
         let is_streamed = request.uri().path().trim_start_matches('/').starts_with(STREAMED);
-        if let Some(socket) = super::lock(&socket).take().filter(|_| is_streamed) {
+        if let Some(socket) = locked(&socket).take().filter(|_| is_streamed) {
             // This fails only if the socket is already closed.
             let _ = socket.set_tcp_user_timeout(Some(STREAMED_USER_TIMEOUT));
         }
@@ -137,7 +138,7 @@ pub async fn serve(
                         http::StatusCode::FORBIDDEN => {
                             shared.refuse(address, "a repository request was refused")
                         }
-                        _ => drop(super::lock(&permit).take()),
+                        _ => drop(locked(&permit).take()),
                     }
                     response
                 }
@@ -157,7 +158,7 @@ pub async fn serve(
     let mut connection = pin!(connection);
     let expired = async {
         sleep(UNAUTHENTICATED_LIFETIME).await;
-        if super::lock(&permit).is_none() {
+        if locked(&permit).is_none() {
             std::future::pending().await
         }
     };

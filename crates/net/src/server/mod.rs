@@ -8,6 +8,7 @@ mod unauthenticated;
 
 use crate::{connect::tune, identity::Identity, log_limit::LogLimit, rpc::Handler, tls};
 use connection::{Shared, serve};
+use sempre_fs_util::locked;
 use sempre_model::MemberId;
 use socket2::SockRef;
 use std::{
@@ -109,7 +110,7 @@ impl PeerServer {
         let mut listeners = JoinSet::new();
         for (address, listener) in opened {
             if let Some(local) = listener.as_ref().and_then(|l| l.local_addr().ok()) {
-                lock(&bound).push(local);
+                locked(&bound).push(local);
             }
             let (shared, stopped, bound) = (shared.clone(), stopped.clone(), bound.clone());
             listeners.spawn(run_listener(address, listener, shared, stopped, bound));
@@ -119,7 +120,7 @@ impl PeerServer {
 
     /// The addresses that are currently bound.
     pub fn local_addresses(&self) -> Vec<SocketAddr> {
-        lock(&self.bound).clone()
+        locked(&self.bound).clone()
     }
 
     /// Stops accepting, gives calls in progress one second to finish, and closes all connections.
@@ -127,10 +128,6 @@ impl PeerServer {
         self.stop.send_replace(true);
         while self.listeners.join_next().await.is_some() {}
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(|e| e.into_inner())
 }
 
 /// Whether the error may disappear when a network comes up.
@@ -168,7 +165,7 @@ async fn run_listener(
         None => tokio::select! {
             () = stop_requested(&mut stopped) => return,
             listener = keep_trying(address) => {
-                lock(&bound).extend(listener.local_addr());
+                locked(&bound).extend(listener.local_addr());
                 listener
             }
         },

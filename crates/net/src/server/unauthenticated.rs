@@ -1,5 +1,6 @@
 //! Limits the connections that have not presented a member's certificate.
 
+use sempre_fs_util::locked;
 use std::{
     collections::HashMap,
     net::IpAddr,
@@ -25,7 +26,7 @@ pub struct ConnectionPermit {
 impl UnauthenticatedLimit {
     /// A permit for a connection from `address`, unless a limit is reached.
     pub fn admit(&self, address: IpAddr) -> Option<ConnectionPermit> {
-        let mut counts = self.0.lock().unwrap_or_else(|e| e.into_inner());
+        let mut counts = locked(&self.0);
         let taken: usize = counts.values().sum();
         let here = counts.get(&address).copied().unwrap_or(0);
         if taken >= TOTAL_MAX || here >= PER_ADDRESS_MAX {
@@ -38,7 +39,7 @@ impl UnauthenticatedLimit {
 
 impl Drop for ConnectionPermit {
     fn drop(&mut self) {
-        let mut counts = self.limit.0.lock().unwrap_or_else(|e| e.into_inner());
+        let mut counts = locked(&self.limit.0);
         match counts.get_mut(&self.address) {
             Some(count) if *count > 1 => *count -= 1,
             _ => {

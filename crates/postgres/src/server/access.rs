@@ -2,8 +2,9 @@
 //! settings and privileges that apply to a new session.
 
 use crate::{Error, Result, Session};
+use sempre_fs_util::locked;
 use serde::Deserialize;
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 
 /// The view does not show whether a keyword was quoted, so each rule comes with its line.
 const RULES: &str = "SELECT coalesce(json_agg(json_build_object('kind', type, 'databases', database, \
@@ -131,7 +132,7 @@ impl Session {
             database: truncated(database),
             replication,
         });
-        let mut known = self.rules.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let mut known = locked(&self.rules).clone();
         let mut facts = self.login_facts(login, &known.rules).await?;
         if known.loaded.as_ref() != Some(&facts.loaded) {
             let row = self.row("report its access rules", RULES, &[]).await?;
@@ -140,7 +141,7 @@ impl Session {
                 known.rules = parse::<Vec<_>>(&row.get::<String>(0)?)?.into();
             }
             known.loaded = Some(facts.loaded);
-            *self.rules.lock().unwrap_or_else(PoisonError::into_inner) = known.clone();
+            *locked(&self.rules) = known.clone();
             facts = self.login_facts(login, &known.rules).await?;
         }
         let matches = |rule: &&HbaRule| login.is_none_or(|login| rule.matches(login, &facts));

@@ -12,12 +12,13 @@ use crate::{Error, History, Instance, Result, server::control::FLOORS};
 pub use files::ServerEntry;
 pub use login::admin_options;
 pub(crate) use login::unprivileged_options;
+use sempre_fs_util::locked;
 use sempre_model::ids::{Lsn, MemberId, Timeline};
 use sempre_wire::pg::state::STATE_QUERY;
 use serde::de::DeserializeOwned;
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::{Mutex, MutexGuard, PoisonError},
+    sync::{Mutex, MutexGuard},
     time::{Duration, SystemTime, UNIX_EPOCH},
 };
 use text::{Parameter, Row, bind, unexpected};
@@ -107,7 +108,7 @@ impl Session {
     }
 
     pub(crate) fn state(&self) -> MutexGuard<'_, crate::server::observe::ObserverState> {
-        self.state.lock().unwrap_or_else(|e| e.into_inner())
+        locked(&self.state)
     }
 
     pub(crate) async fn row(
@@ -163,7 +164,7 @@ impl Session {
         name: &'static str,
         sql: impl FnOnce() -> String,
     ) -> Result<T> {
-        let is_new = self.prepared.lock().unwrap_or_else(PoisonError::into_inner).insert(name);
+        let is_new = locked(&self.prepared).insert(name);
         let prepare = if is_new { format!("PREPARE {name} AS {}; ", sql()) } else { String::new() };
         self.json(doing, &format!("{prepare}EXECUTE {name}")).await
     }

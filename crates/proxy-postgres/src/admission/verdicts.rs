@@ -5,10 +5,11 @@
 
 use super::Admission;
 use sempre_model::replay::ReplayFailure;
+use sempre_route::lock;
 use sempre_wire::pg::state::References;
 use std::{
     collections::BTreeMap,
-    sync::{Arc, Mutex, PoisonError},
+    sync::{Arc, Mutex},
     time::{Duration, Instant},
 };
 
@@ -31,7 +32,7 @@ pub(super) struct Verdicts {
 impl Verdicts {
     /// The verdicts for a scope: a server, a database, and the schemas and operators in question.
     pub fn of(scope: String) -> Shared {
-        let mut scopes = SCOPES.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut scopes = lock(&SCOPES);
         scopes.retain(|_, (since, _)| since.elapsed() < LIFETIME);
         scopes.entry(scope).or_insert_with(|| (Instant::now(), Shared::default())).1.clone()
     }

@@ -15,6 +15,7 @@ pub(crate) use result_type::{Checked, outdated_error};
 
 use crate::{internal_query, server_connection::ServerConnection, session::Session};
 use repeated::Repeated;
+use sempre_route::lock;
 use sempre_wire::pg::{
     BindNames, Parse, Piece,
     scan::HEADER,
@@ -23,7 +24,7 @@ use sempre_wire::pg::{
 };
 use std::{
     collections::{BTreeMap, HashMap},
-    sync::{Arc, Mutex, PoisonError, atomic::Ordering::Relaxed},
+    sync::{Arc, Mutex, atomic::Ordering::Relaxed},
 };
 
 /// The number of texts at which the router forgets those that no client uses.
@@ -64,7 +65,7 @@ type Texts = HashMap<Arc<[u8]>, Arc<SharedStatement>>;
 
 impl Registry {
     fn get(&self, behind: &[u8]) -> Arc<SharedStatement> {
-        let mut inner = self.inner.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut inner = lock(&self.inner);
         let (next, texts) = &mut *inner;
         if let Some(shared) = texts.get(behind) {
             return shared.clone();

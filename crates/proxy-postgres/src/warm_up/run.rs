@@ -2,10 +2,10 @@
 
 use crate::Proxy;
 use sempre_model::{Generation, MemberId};
-use sempre_route::{Mode, Role, Table, selection::Candidate};
+use sempre_route::{Mode, Role, Table, lock, selection::Candidate};
 use std::{
     sync::{
-        Arc, Mutex, PoisonError,
+        Arc, Mutex,
         atomic::{AtomicUsize, Ordering::Relaxed},
     },
     time::Duration,
@@ -134,7 +134,7 @@ pub(crate) fn is_for_later(table: &Table) -> bool {
 
 impl WarmUpRuns {
     pub fn now(&self) -> Option<Arc<WarmUpRun>> {
-        self.now.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        lock(&self.now).clone()
     }
 
     pub fn done(&self) -> watch::Receiver<Option<MemberId>> {
@@ -143,7 +143,7 @@ impl WarmUpRuns {
 
     fn set(&self, run: Option<Arc<WarmUpRun>>) {
         let old = {
-            let mut now = self.now.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut now = lock(&self.now);
             std::mem::replace(&mut *now, run)
         };
         if let Some(old) = old {

@@ -1,10 +1,11 @@
 //! Probes which databases of the group are reachable. MySQL itself takes five seconds to report an
 //! unreachable member.
 
+use sempre_fs_util::locked;
 use sempre_model::host_port;
 use std::{
     collections::BTreeSet,
-    sync::{Arc, Mutex, MutexGuard},
+    sync::{Arc, Mutex},
     time::Duration,
 };
 use tokio::{
@@ -35,13 +36,13 @@ impl Reachability {
                 let gone = self.gone.clone();
                 tokio::spawn(async move {
                     match is_reachable(&other).await {
-                        true => lock(&gone).remove(&other),
-                        false => lock(&gone).insert(other),
+                        true => locked(&gone).remove(&other),
+                        false => locked(&gone).insert(other),
                     };
                 });
             }
         }
-        let gone = lock(&self.gone);
+        let gone = locked(&self.gone);
         others.iter().filter(|other| gone.contains(*other)).count() as u64
     }
 }
@@ -50,8 +51,4 @@ impl Reachability {
 pub(super) async fn is_reachable(database: &str) -> bool {
     let Some(address) = host_port::split(database, None) else { return false };
     matches!(timeout(WITHIN, TcpStream::connect(address)).await, Ok(Ok(_)))
-}
-
-fn lock(set: &Mutex<BTreeSet<String>>) -> MutexGuard<'_, BTreeSet<String>> {
-    set.lock().unwrap_or_else(|e| e.into_inner())
 }

@@ -5,8 +5,9 @@
 //! is complete, which would look like a hung server. So the agent uses `template1` meanwhile.
 
 use crate::{Result, Session};
+use sempre_fs_util::locked;
 use std::{
-    sync::{Mutex, PoisonError},
+    sync::Mutex,
     time::{Duration, Instant},
 };
 
@@ -18,13 +19,13 @@ static NEEDED_AT: Mutex<Option<Instant>> = Mutex::new(None);
 
 /// Whether this process stays out of database `postgres` on its server.
 pub(crate) fn is_vacated() -> bool {
-    NEEDED_AT.lock().unwrap_or_else(PoisonError::into_inner).is_some_and(|at| at.elapsed() < GRACE)
+    locked(&NEEDED_AT).is_some_and(|at| at.elapsed() < GRACE)
 }
 
 impl Session {
     /// Ends sempre's other sessions in database `postgres`.
     pub async fn vacate_database(&self) -> Result<()> {
-        *NEEDED_AT.lock().unwrap_or_else(PoisonError::into_inner) = Some(Instant::now());
+        *locked(&NEEDED_AT) = Some(Instant::now());
         let sql = "SELECT pg_terminate_backend(pid) FROM pg_stat_activity \
              WHERE datname = 'postgres' AND pid <> pg_backend_pid() \
              AND (application_name = 'sempre' OR usename = 'sempre_replication')";
