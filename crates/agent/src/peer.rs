@@ -94,12 +94,10 @@ pub struct JoinRequest {
     #[serde(default)]
     pub is_behind_nat: bool,
     /// The memory of its machine, if it is a data member.
-    #[serde(default)]
     pub memory_bytes: Option<u64>,
     /// Certificate signing request, PEM.
     pub request: String,
     /// The repository to seed the database from, instead of another member. Empty: the only one.
-    #[serde(default)]
     pub from_backup: Option<String>,
     /// Its `[parameters]`, which are only checked. The joining node does not know the engine yet.
     #[serde(default)]

@@ -33,7 +33,6 @@ pub enum AccessRequest {
         /// Its permissions.
         role: Role,
         /// Its lifetime. By default, it does not expire.
-        #[serde(default)]
         ttl_ms: Option<u64>,
     },
     /// Revokes a token.

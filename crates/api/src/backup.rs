@@ -72,13 +72,10 @@ pub enum BackupRequest {
     /// Ends the backup or the scheduled drill that is running.
     Cancel {
         /// The repository. It may be omitted if there is only one.
-        #[serde(default)]
         repository: Option<String>,
         /// End the job of this file set instead of the database's.
-        #[serde(default)]
         files: Option<String>,
         /// End the job of this disk image instead of the database's.
-        #[serde(default)]
         images: Option<String>,
         /// End the scheduled drill instead of the backup.
         #[serde(default)]
@@ -87,10 +84,8 @@ pub enum BackupRequest {
     /// Makes a base backup.
     Run {
         /// The repository. It may be omitted if there is only one.
-        #[serde(default)]
         repository: Option<String>,
         /// The member to back up. The default is a standby, if there is one.
-        #[serde(default)]
         member: Option<MemberId>,
         /// Make a full backup, without a parent.
         #[serde(default)]
@@ -99,13 +94,11 @@ pub enum BackupRequest {
     /// Lists the backups.
     List {
         /// The repository. The default is all repositories.
-        #[serde(default)]
         repository: Option<String>,
     },
     /// Marks a backup for removal.
     Forget {
         /// The repository. It may be omitted if there is only one.
-        #[serde(default)]
         repository: Option<String>,
         /// The backup's ID, or a prefix of it.
         backup: String,
@@ -113,7 +106,6 @@ pub enum BackupRequest {
     /// Reverses `forget`.
     Unforget {
         /// The repository. It may be omitted if there is only one.
-        #[serde(default)]
         repository: Option<String>,
         /// The backup's ID, or a prefix of it.
         backup: String,
@@ -121,7 +113,6 @@ pub enum BackupRequest {
     /// Exempts a backup from retention, or ends the exemption.
     Hold {
         /// The repository. It may be omitted if there is only one.
-        #[serde(default)]
         repository: Option<String>,
         /// The backup's ID, or a prefix of it.
         backup: String,
@@ -135,7 +126,6 @@ pub enum BackupRequest {
     /// Accepts a backup's anomalies, so that they are no longer reported.
     Accept {
         /// The repository. It may be omitted if there is only one.
-        #[serde(default)]
         repository: Option<String>,
         /// The backup's ID, or a prefix of it.
         backup: String,
@@ -157,17 +147,14 @@ pub enum BackupRequest {
     /// Starts or resumes the rotation of a repository's key.
     RotateKey {
         /// The repository. It may be omitted if there is only one.
-        #[serde(default)]
         repository: Option<String>,
     },
     /// Restores the whole cluster in place to a recovery target.
     RestoreInPlace {
         /// The repository. It may be omitted if there is only one.
-        #[serde(default)]
         repository: Option<String>,
         /// The member that is restored and becomes the primary. The default is a standby, if there
         /// is one.
-        #[serde(default)]
         member: Option<MemberId>,
         /// The recovery target.
         moment: RecoveryTarget,
@@ -189,7 +176,6 @@ pub enum BackupRequest {
     /// Returns a repository's location and key, for a restore or for safekeeping.
     Key {
         /// The repository. It may be omitted if there is only one.
-        #[serde(default)]
         repository: Option<String>,
     },
 }
@@ -219,7 +205,6 @@ pub struct RepositoryStatus {
     /// The amount of the primary's WAL that is not archived yet.
     pub lag_bytes: Option<u64>,
     /// The primary's position. The archive is current when `archive.flushed` has reached it.
-    #[serde(default)]
     pub primary_position: Option<Lsn>,
     /// The base backup in progress.
     pub order: Option<PendingBackup>,
@@ -239,7 +224,6 @@ pub struct RepositoryStatus {
     #[serde(default)]
     pub alarms: Vec<BackupAlarm>,
     /// The damage that the last verification found.
-    #[serde(default)]
     pub damage: Option<String>,
     /// Whether a key rotation is incomplete.
     #[serde(default)]
@@ -272,7 +256,6 @@ pub struct ListedBackup {
     pub timeline: Timeline,
     /// The last GTID or oplog timestamp of the backup. The other positions of such a backup
     /// are offsets in the archive.
-    #[serde(default)]
     pub position: Option<String>,
     /// The position at which recovery starts.
     pub start: Lsn,
@@ -306,7 +289,6 @@ pub struct ListedBackup {
     #[serde(default)]
     pub unread_bytes: u64,
     /// The reason why WAL summaries were not used.
-    #[serde(default)]
     pub compared_because: Option<String>,
     /// The anomalies that were detected.
     #[serde(default)]
@@ -318,7 +300,6 @@ pub struct ListedBackup {
     #[serde(default)]
     pub accepted: bool,
     /// The earliest time at which Object Lock stops protecting an object that the backup needs.
-    #[serde(default)]
     pub protected_until_unix_ms: Option<u64>,
 }
 
@@ -366,11 +347,9 @@ pub struct Listing {
     #[serde(default)]
     pub failed_replays: std::collections::BTreeSet<String>,
     /// Why the file snapshots could not be listed.
-    #[serde(default)]
     pub files_error: Option<String>,
     /// For a long log: when its older part was last checked for gaps, ms since 1970. Otherwise the
     /// whole log was checked for this listing.
-    #[serde(default)]
     pub log_checked_unix_ms: Option<u64>,
     /// Whether the cluster has never run a drill of the base backups.
     #[serde(default)]
@@ -379,7 +358,6 @@ pub struct Listing {
     #[serde(default)]
     pub damaged: std::collections::BTreeSet<String>,
     /// The bucket's default retention, if it has Object Lock.
-    #[serde(default)]
     pub object_lock: Option<ObjectLock>,
 }
 

@@ -33,7 +33,6 @@ pub struct ClientView {
     #[schema(value_type = Option<String>)]
     pub backend_source: Option<SocketAddr>,
     /// Why a switchover would end the session. Null if the router knows no reason.
-    #[serde(default)]
     pub blocker: Option<sempre_model::sessions::MigrationBlocker>,
 }
 

@@ -51,7 +51,6 @@ pub struct RotationProgress {
     /// The members that have not applied the phase, each with the reason.
     pub waiting: BTreeMap<MemberId, String>,
     /// The other site, if the phase cannot end without it.
-    #[serde(default)]
     pub waiting_site: Option<String>,
 }
 

@@ -21,7 +21,6 @@ pub enum UndoRequest {
         /// The database.
         database: String,
         /// The table. The default is the whole database.
-        #[serde(default)]
         table: Option<String>,
         /// The new name.
         into: String,

@@ -32,7 +32,6 @@ pub struct ImageTask {
     /// The retention rules to apply afterwards.
     pub retention: Retention,
     /// The number of threads, if the policy sets it.
-    #[serde(default)]
     pub threads: Option<usize>,
     /// The stored data may be damaged.
     #[serde(default)]

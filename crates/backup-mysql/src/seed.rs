@@ -37,7 +37,6 @@ pub struct Seed {
     #[serde(default)]
     pub is_last_resort: bool,
     /// A standby that only needs the log. `target` is then its data directory.
-    #[serde(default)]
     pub catch_up: Option<crate::CatchUp>,
 }
 

@@ -37,7 +37,6 @@ pub struct Seed {
     pub history: Option<History>,
     /// A recovery target, which then determines the history. Without it, all archived WAL is
     /// replayed.
-    #[serde(default)]
     pub to: Option<RecoveryTarget>,
     /// The number of files to restore concurrently.
     pub threads: usize,

@@ -57,13 +57,11 @@ pub struct Backup {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub notes: Vec<String>,
     /// Whether data checksums were enabled. None in backups of an older release.
-    #[serde(default)]
     pub data_checksums: Option<bool>,
     /// The number of consecutive backups, including this one, that relied on WAL summaries.
     #[serde(default)]
     pub relied_on_summaries: u32,
     /// Why all possibly changed files were read. None if WAL summaries were used.
-    #[serde(default)]
     pub compared_because: Option<String>,
 }
 

@@ -27,7 +27,6 @@ pub(crate) struct Announcement {
     pub(crate) parent: Option<String>,
     /// The owner takes one backup at a time, so its next attempt treats an earlier one without an
     /// outcome as failed.
-    #[serde(default)]
     pub(crate) owner: Option<String>,
 }
 

@@ -41,18 +41,15 @@ pub struct StartRequest {
     #[serde(default)]
     pub env: BTreeMap<String, String>,
     /// The working directory. The default is `/`.
-    #[serde(default)]
     pub cwd: Option<PathBuf>,
     /// Its standard output and error are appended here.
     pub log_file: PathBuf,
     /// The data directory. It identifies the orphans of a killed guard.
     pub data_dir: PathBuf,
     /// The lease of a primary. `None` starts a standby.
-    #[serde(default)]
     pub lease: Option<Lease>,
     /// The signal for a clean shutdown, if the server has only one. `None` selects PostgreSQL's
     /// signals.
-    #[serde(default)]
     pub stop_signal: Option<i32>,
 }
 

@@ -28,7 +28,6 @@ pub(crate) struct State {
     pub fenced_below: Generation,
     /// The data directory of a database that the guard started and has not seen exit. A new guard
     /// kills the server processes that still run there.
-    #[serde(default)]
     pub database: Option<PathBuf>,
     /// The data on which the guard last started a database.
     #[serde(default, skip_serializing_if = "Option::is_none")]

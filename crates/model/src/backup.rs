@@ -276,10 +276,8 @@ pub struct DrillReport {
     pub checks: Vec<String>,
     /// The WAL that the primary had at the start and that was not restored, bytes. Absent if not
     /// measured.
-    #[serde(default)]
     pub lost_bytes: Option<u64>,
     /// The same loss as a period of commits, ms.
-    #[serde(default)]
     pub rpo_ms: Option<u64>,
     /// The comparison of a restored database with the primary.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -73,16 +73,13 @@ pub struct ServerProcess {
     /// When the guard started it.
     pub started_at: BootTime,
     /// The generation, on a primary.
-    #[serde(default)]
     pub generation: Option<Generation>,
     /// The lease deadline, on a primary.
-    #[serde(default)]
     pub deadline: Option<BootTime>,
     /// The hold that keeps a primary's lease valid without renewals.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub hold: Option<Hold>,
     /// The requested shutdown, if any.
-    #[serde(default)]
     pub stopping: Option<StopMode>,
     /// The server was killed or has exited, and some of its processes remain.
     #[serde(default)]
@@ -97,10 +94,8 @@ pub struct LastExit {
     /// When the guard observed the exit.
     pub at: BootTime,
     /// The exit code, after a normal exit.
-    #[serde(default)]
     pub code: Option<i32>,
     /// The signal that terminated the process.
-    #[serde(default)]
     pub signal: Option<i32>,
     /// Whether a request (stop, fence or quit) caused the exit.
     #[serde(default)]
@@ -126,13 +121,11 @@ pub struct GuardStatus {
     #[serde(default)]
     pub can_hold: bool,
     /// The database server, or `None` once all of its processes are gone.
-    #[serde(default)]
     pub postmaster: Option<ServerProcess>,
     /// Orphans of a previous guard that have been killed but are not gone yet.
     #[serde(default)]
     pub strays: Vec<i32>,
     /// How the previous server process exited.
-    #[serde(default)]
     pub last_exit: Option<LastExit>,
     /// Lower generations may not serve on this member.
     #[serde(default)]

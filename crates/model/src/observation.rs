@@ -143,7 +143,6 @@ pub struct Database {
     pub promoted: bool,
     /// After a clean shutdown of a primary, the position of its last checkpoint. Every commit that
     /// it acknowledged precedes this position.
-    #[serde(default)]
     pub clean_end_lsn: Option<Lsn>,
     /// Changed parameters that require a restart.
     pub pending_restart: Vec<String>,

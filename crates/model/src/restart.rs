@@ -19,7 +19,6 @@ pub struct ScheduledRestart {
     #[serde(default)]
     pub only_if: RestartConditions,
     /// The timeout that the operator gave, seconds. It is only displayed.
-    #[serde(default)]
     pub timeout_seconds: Option<u64>,
 }
 

@@ -16,7 +16,6 @@ pub struct Target {
     pub port: u16,
     /// The port of the member's REST API on the same hosts, where a standalone router verifies the
     /// member. Without it, only the members in that router's configuration can be verified.
-    #[serde(default)]
     pub rest_port: Option<u16>,
 }
 
@@ -109,7 +108,6 @@ pub struct Table {
     pub draining: bool,
     /// The switchover target, from the request until its promotion. Sessions that can migrate may
     /// log in there in advance, but no client is routed there.
-    #[serde(default)]
     pub warm: Option<Target>,
     /// The databases form a group, which decides itself which members accept statements.
     #[serde(default)]

@@ -30,7 +30,6 @@ pub struct Raced {
     machine: String,
     has_store: bool,
     /// The time of a test claim, ms. Release 0.3.0 makes none.
-    #[serde(default)]
     claim_ms: Option<u64>,
 }
 

@@ -20,7 +20,6 @@ pub enum CopyRequest {
         /// Its location.
         store: StoreAt,
         /// The key of an existing copy.
-        #[serde(default)]
         key: Option<BackupKey>,
         /// The members that can access it. Empty means all.
         #[serde(default)]
@@ -33,10 +32,8 @@ pub enum CopyRequest {
         /// The repository to write.
         to: String,
         /// The pause between further runs, ms. 0 only stops the copy.
-        #[serde(default)]
         every_ms: Option<u64>,
         /// The bandwidth limit. The default is that of the continuous copy, and 0 is none.
-        #[serde(default)]
         max_bytes_per_s: Option<u64>,
     },
     /// Applies a copy's retention, even if that removes many backups.

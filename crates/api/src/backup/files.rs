@@ -18,7 +18,6 @@ pub enum FilesRequest {
         /// The file set's name.
         name: String,
         /// The repository. It may be omitted if there is only one.
-        #[serde(default)]
         repository: Option<String>,
         /// The member that has the files.
         member: MemberId,

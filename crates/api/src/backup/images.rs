@@ -17,18 +17,15 @@ pub enum ImagesRequest {
         /// The image's name.
         name: String,
         /// The repository. It may be omitted if there is only one.
-        #[serde(default)]
         repository: Option<String>,
         /// The member that reads the image.
         member: MemberId,
         /// A block device or raw file on that member, or the URL of an NBD export.
         path: String,
         /// The dirty bitmap of the NBD export.
-        #[serde(default)]
         bitmap: Option<String>,
         /// The interval between scheduled backups. 0 disables them. The default is the policy's
         /// `backup_interval_ms`.
-        #[serde(default)]
         interval_ms: Option<u64>,
     },
     /// Stops backing up an image, and keeps its backups.

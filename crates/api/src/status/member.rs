@@ -154,7 +154,6 @@ pub struct MemberStatus {
     /// The member's database, if it has one and has reported it.
     pub database: Option<DatabaseStatus>,
     /// The server that the witness of a replica set runs.
-    #[serde(default)]
     pub arbiter: Option<DatabaseStatus>,
     /// The member's failure domain.
     pub zone: Option<String>,
@@ -172,12 +171,10 @@ pub struct MemberStatus {
     /// The version of the agent.
     pub agent_version: Option<String>,
     /// The highest feature level that the agent supports, if a heartbeat has arrived.
-    #[serde(default)]
     pub feature_level: Option<FeatureLevel>,
     /// Whether a requested restart is pending.
     pub restart_requested: bool,
     /// The scheduled restart.
-    #[serde(default)]
     pub scheduled_restart: Option<ScheduledRestart>,
     /// Whether a requested reinitialization is pending.
     pub reinit_requested: bool,

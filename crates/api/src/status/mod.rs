@@ -94,10 +94,8 @@ pub struct Status {
     /// The pending or scheduled switchover.
     pub switchover: Option<Switchover>,
     /// The pending return of the primary to its preferred member or zone.
-    #[serde(default)]
     pub failback: Option<FailbackStatus>,
     /// The single failures that the cluster survives now. It is null without a serving primary.
-    #[serde(default)]
     pub survives: Option<Survival>,
     /// The tie-breaker, if the cluster has one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -106,7 +104,6 @@ pub struct Status {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ndb: Option<crate::ndb::NdbStatus>,
     /// The in-place restore in progress.
-    #[serde(default)]
     pub in_place: Option<InPlace>,
     /// The long operations in progress.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]

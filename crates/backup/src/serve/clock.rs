@@ -56,7 +56,6 @@ struct ClockState {
     /// The last saved time.
     wall_ms: u64,
     /// Set after a jump.
-    #[serde(default)]
     stopped: Option<Stop>,
 }
 

@@ -52,14 +52,11 @@ pub struct Rule {
     pub folder: PathBuf,
     /// The immutability period: an object is not deleted until it and the backups that use it are
     /// this old. Without it, deletions are always allowed.
-    #[serde(default)]
     pub window_days: Option<u32>,
     /// The quota. Without it, only the disk limits the size.
-    #[serde(default)]
     pub quota_bytes: Option<u64>,
     /// The code that was shown after a jump of this host's clock. It confirms that the clock is
     /// correct.
-    #[serde(default)]
     pub confirm_clock: Option<String>,
     /// The directory has a repository for each of several [other machines](../guides/file-backup.md#a-repository-server).
     /// The other keys apply to each of them.

@@ -35,7 +35,6 @@ pub struct Chunk {
     key: Key,
     range: String,
     /// In a system-versioned table, the condition for the rows that an ordinary query finds.
-    #[serde(default)]
     is_current: Option<String>,
     pub has_row_locks: bool,
 }

@@ -53,13 +53,10 @@ pub struct KeptFiles {
     /// The time at which it was added, Unix ms.
     pub added_unix_ms: u64,
     /// The backup in progress.
-    #[serde(default)]
     pub order: Option<PendingFileBackup>,
     /// The result of the last backup job.
-    #[serde(default)]
     pub ended: Option<BackupEnded>,
     /// The time of the newest successful backup, Unix ms.
-    #[serde(default)]
     pub newest_unix_ms: Option<u64>,
     /// The drill in progress.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -20,11 +20,9 @@ pub struct DiskImage {
     /// A block device or raw file on that member, or the URL of an NBD export.
     pub path: String,
     /// The dirty bitmap of the NBD export.
-    #[serde(default)]
     pub bitmap: Option<String>,
     /// The interval between scheduled backups, ms. 0 disables them. The default is the policy's
     /// `backup_interval_ms`.
-    #[serde(default)]
     pub interval_ms: Option<u64>,
 }
 

@@ -89,10 +89,8 @@ pub struct OnMember {
 pub struct Bucket {
     /// The endpoint, such as `https://s3.example.org:9000`. If absent, the AWS endpoint of the
     /// region.
-    #[serde(default)]
     pub endpoint: Option<String>,
     /// The region. Many stores accept any value.
-    #[serde(default)]
     pub region: Option<String>,
     /// The bucket.
     pub bucket: String,
@@ -112,7 +110,6 @@ pub struct Bucket {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub provider: Option<CredentialProvider>,
     /// CA certificates to trust in addition to the system's, PEM.
-    #[serde(default)]
     pub ca_pem: Option<String>,
     /// Allow an endpoint without TLS. The stored objects are encrypted in any case.
     #[serde(default)]
