@@ -8,10 +8,10 @@ use crate::{
 };
 use sempre_backup::WORK_PREFIX;
 use sempre_backup_jobs::{Error, Result};
+use sempre_fs_util::create_private_dir;
 use sempre_mysql::{Flavour, Installation, Process, Session, quoted};
 use std::{
-    fs::{self, DirBuilder},
-    os::unix::fs::DirBuilderExt,
+    fs,
     path::{Path, PathBuf},
 };
 use tokio::process::Command;
@@ -75,8 +75,7 @@ impl Work {
         let path = data_dir.join(&name);
         // An earlier process may have had the same ID.
         let _ = fs::remove_dir_all(&path);
-        let made = DirBuilder::new().recursive(true).mode(0o700).create(path.join("tmp"));
-        made.map_err(Error::io("create", &path))?;
+        create_private_dir(&path.join("tmp")).map_err(Error::io("create", &path))?;
         Ok(Self { name, path })
     }
 

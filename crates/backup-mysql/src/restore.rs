@@ -16,11 +16,7 @@ use sempre_backup_jobs::{Error, Recovered, RestoreRequest, Result, show_time};
 use sempre_backup_log::Plan;
 use sempre_model::backup::TargetPoint;
 use sempre_mysql::{Flavour, Installation, Process, server_on};
-use std::{
-    fs::{self, File},
-    sync::Arc,
-    time::Instant,
-};
+use std::{fs, sync::Arc, time::Instant};
 
 /// The file with the options that the restored data need.
 const OPTIONS: &str = "restored.cnf";
@@ -217,8 +213,7 @@ impl<'a> Restore<'a> {
         if let Some(text) = saved {
             write(&format!("{OPTION_FILE}.from-backup"), text)?;
         }
-        let synced = File::open(target).and_then(|dir| Ok(nix::unistd::syncfs(dir)?));
-        synced.map_err(Error::io("sync", target))?;
+        sempre_fs_util::sync_file_system(target).map_err(Error::io("sync", target))?;
         self.incomplete.expect_none()
     }
 

@@ -6,12 +6,12 @@
 
 use crate::{Error, Result, extend::timeline_of, segment};
 use sempre_backup::{Backup, Repository, SegmentName, TABLESPACES_DIR};
-use sempre_fs_util::locked;
+use sempre_fs_util::{create_private_dir, locked};
 use sempre_postgres::{History, TablespaceCreation, WalPages, user_of};
 use std::{
     collections::BTreeMap,
-    fs::{self, DirBuilder},
-    os::unix::fs::{DirBuilderExt, symlink},
+    fs,
+    os::unix::fs::symlink,
     path::{Path, PathBuf},
     sync::Mutex,
 };
@@ -105,8 +105,7 @@ impl Tablespaces {
             let _ = fs::remove_dir_all(self.inside(&oid));
             self.inside(&oid)
         });
-        let made = DirBuilder::new().recursive(true).mode(0o700).create(&place);
-        made.map_err(Error::io("create the tablespace directory", &place))?;
+        create_private_dir(&place).map_err(Error::io("create the tablespace directory", &place))?;
         if fs::read_dir(&place).map_err(Error::io("list", &place))?.next().is_some() {
             return Err(unusable(&oid, "files already exist in", &place));
         }

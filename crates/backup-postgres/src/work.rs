@@ -2,9 +2,9 @@
 
 use crate::{Error, Result};
 use sempre_backup::WORK_PREFIX;
+use sempre_fs_util::create_private_dir;
 use std::{
-    fs::{self, DirBuilder},
-    os::unix::fs::DirBuilderExt,
+    fs,
     path::{Path, PathBuf},
 };
 
@@ -17,8 +17,7 @@ impl Work {
         let dir = target.join(format!("{WORK_PREFIX}{}", std::process::id()));
         // An earlier process may have had the same ID.
         let _ = fs::remove_dir_all(&dir);
-        let made = DirBuilder::new().recursive(true).mode(0o700).create(&dir);
-        made.map_err(Error::io("create", &dir))?;
+        create_private_dir(&dir).map_err(Error::io("create", &dir))?;
         Ok(Self(dir))
     }
 

@@ -7,10 +7,11 @@ use crate::{
     system,
 };
 use anyhow::{Context, Result, ensure};
+use sempre_fs_util::create_private_dir;
 use std::{
-    fs::{self, DirBuilder, File},
+    fs::{self, File},
     io::{self, Read, Seek, SeekFrom, Write},
-    os::unix::fs::{DirBuilderExt, FileExt},
+    os::unix::fs::FileExt,
     path::{Path, PathBuf},
 };
 
@@ -46,7 +47,7 @@ pub fn refresh(system: System) -> Result<u64> {
     let mut system =
         System { is_uefi: system::is_uefi(), network_cards: system::network_cards(), ..system };
     let dir = Path::new(DIRECTORY);
-    DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
+    create_private_dir(dir)?;
     let refreshed = build_if_outdated(&system).and_then(|bytes| {
         system.partition_ids = system::partition_ids()?;
         Layout::parse(&fs::read_to_string(layout_path())?).expect_complete(&system).map(|()| bytes)

@@ -3,6 +3,7 @@
 use anyhow::{Context, Result};
 use sempre_api::codes;
 use sempre_decide::member::DataDir;
+use sempre_fs_util::create_private_dir;
 use sempre_member::{
     MemberDir, clock,
     member_dir::{read_json, write_json},
@@ -11,7 +12,6 @@ use sempre_model::Engine;
 use serde::{Deserialize, Serialize};
 use std::{
     fs, io,
-    os::unix::fs::DirBuilderExt,
     path::{Path, PathBuf},
 };
 
@@ -45,8 +45,7 @@ impl Marker {
 
     /// Writes the marker, and creates the directory if it is missing.
     pub fn write(&self, data: &Path) -> Result<()> {
-        let created = fs::DirBuilder::new().recursive(true).mode(0o700).create(data);
-        created.with_context(|| format!("cannot create {}", data.display()))?;
+        create_private_dir(data).with_context(|| format!("cannot create {}", data.display()))?;
         Ok(write_json(&data.join(MARKER_FILE), self)?)
     }
 }

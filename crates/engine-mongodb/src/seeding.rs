@@ -17,18 +17,14 @@ use sempre_backup_jobs::{
 };
 use sempre_backup_log::Commit;
 use sempre_engine::{Instance, Outcome};
+use sempre_fs_util::create_private_dir;
 use sempre_guard::kill_orphans;
 use sempre_model::{
     Engine,
     backup::{BackupChange, RecoveryTarget, TargetPoint},
     command::Change,
 };
-use std::{
-    fs::{self, DirBuilder},
-    os::unix::fs::DirBuilderExt,
-    path::PathBuf,
-    time::Duration,
-};
+use std::{fs, path::PathBuf, time::Duration};
 use tokio::time::sleep;
 
 /// The number of attempts if the worker dies, which does not indicate a fault of the repository.
@@ -147,8 +143,8 @@ impl MongoJob {
     async fn run_worker(&mut self, repository: &str, seed: &Seed) -> Result<Seeded> {
         self.remove_staged().await?;
         self.context.update(|applied| applied.set_data.is_staged = true)?;
-        let created = DirBuilder::new().recursive(true).mode(0o700).create(&seed.target);
-        created.with_context(|| format!("cannot create {}", seed.target.display()))?;
+        create_private_dir(&seed.target)
+            .with_context(|| format!("cannot create {}", seed.target.display()))?;
         let report = self.context.progress.clone();
         let on_message = |message| {
             let WorkerMessage::Progress(now) = message else { return };

@@ -256,10 +256,6 @@ impl NdbMember {
 
 /// Creates a directory that only its owner can enter. NDB's own files are readable for all users.
 pub fn create_private_dir(dir: &Path) -> Result<()> {
-    use std::os::unix::fs::DirBuilderExt;
-    fs::DirBuilder::new()
-        .recursive(true)
-        .mode(0o700)
-        .create(dir)
+    sempre_fs_util::create_private_dir(dir)
         .with_context(|| format!("could not create {}", dir.display()))
 }

@@ -39,7 +39,7 @@ use std::{
     ffi::{OsStr, OsString},
     fs::{self, File},
     io::{self, ErrorKind},
-    os::unix::fs::{MetadataExt, OpenOptionsExt},
+    os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt},
     path::{Path, PathBuf},
     sync::{Mutex, MutexGuard, PoisonError},
     thread::sleep,
@@ -77,6 +77,11 @@ pub fn if_found<T>(result: io::Result<T>) -> io::Result<Option<T>> {
 /// Creates a new file for writing, which only its owner can access.
 pub fn create_private(path: &Path) -> io::Result<File> {
     File::options().write(true).create_new(true).mode(0o600).open(path)
+}
+
+/// Creates a directory and its missing parents, which only their owner can access.
+pub fn create_private_dir(path: &Path) -> io::Result<()> {
+    fs::DirBuilder::new().recursive(true).mode(0o700).create(path)
 }
 
 /// Locks a mutex, even if a thread has panicked while it held it.
@@ -257,6 +262,12 @@ pub fn is_staging(name: &OsStr) -> bool {
 /// Flushes a file or a directory. A slow disk delays only the calling task.
 pub fn sync(path: &Path) -> io::Result<()> {
     run_blocking(|| File::open(path)?.sync_all())
+}
+
+/// Flushes the directory that contains `path`.
+pub fn sync_parent(path: &Path) -> io::Result<()> {
+    let parent = path.parent().filter(|parent| !parent.as_os_str().is_empty());
+    sync(parent.unwrap_or(Path::new(".")))
 }
 
 /// Like [`sync`], for the whole file system. That covers files which other processes wrote.

@@ -10,19 +10,16 @@
 //! | `DIR.sempre-old` | the listed entries of a directory outside the data directory |
 
 use crate::{
-    INCOMPLETE, LOST_AND_FOUND, PREFIX, beside, bytes_below, free_bytes, if_found, is_fixed,
-    is_staging, is_vacant, locked, names, refuse_volumes, remove_tree, run_blocking,
-    space::SPARE_BYTES, sync, with, write_durably,
+    INCOMPLETE, LOST_AND_FOUND, PREFIX, beside, bytes_below, create_private_dir, free_bytes,
+    if_found, is_fixed, is_staging, is_vacant, locked, names, refuse_volumes, remove_tree,
+    run_blocking, space::SPARE_BYTES, sync, with, write_durably,
 };
 use std::{
     collections::{BTreeMap, BTreeSet},
     ffi::OsStr,
-    fs::{self, DirBuilder, File},
+    fs::{self, File},
     io,
-    os::unix::{
-        ffi::OsStrExt,
-        fs::{DirBuilderExt, MetadataExt},
-    },
+    os::unix::{ffi::OsStrExt, fs::MetadataExt},
     path::{Path, PathBuf},
     sync::Mutex,
 };
@@ -202,6 +199,6 @@ fn parents(entries: &[PathBuf]) -> BTreeSet<&Path> {
 }
 
 fn create(dir: &Path) -> io::Result<()> {
-    DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
+    create_private_dir(dir)?;
     sync(dir.parent().unwrap_or(dir))
 }

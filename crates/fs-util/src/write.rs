@@ -24,8 +24,7 @@ pub const TEMPORARY_EXTENSION: &str = "sempre-tmp";
 pub fn write_durably(path: &Path, content: &[u8], mode: u32) -> io::Result<()> {
     let _old = OldFile::hold(path);
     run_blocking(|| write(path, content, mode, File::sync_all))?;
-    let parent = path.parent().filter(|parent| !parent.as_os_str().is_empty());
-    crate::sync(parent.unwrap_or(Path::new(".")))
+    crate::sync_parent(path)
 }
 
 /// Like [`write_durably`], but does not wait for the disk. After a power failure the file may be

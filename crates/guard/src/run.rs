@@ -19,9 +19,10 @@ use nix::{
         stat::{Mode, umask},
     },
 };
+use sempre_fs_util::create_private_dir;
 use std::{
-    fs::{DirBuilder, File, OpenOptions},
-    os::unix::fs::{DirBuilderExt, OpenOptionsExt},
+    fs::{File, OpenOptions},
+    os::unix::fs::OpenOptionsExt,
     path::Path,
     process::ExitCode,
 };
@@ -55,7 +56,7 @@ fn run(dir: &Path) -> Result<ExitCode, ServeError> {
         move |source| ServeError::File { what, path, source }
     };
     if !dir.is_dir() {
-        DirBuilder::new().recursive(true).mode(0o700).create(dir).map_err(file("create", dir))?;
+        create_private_dir(dir).map_err(file("create", dir))?;
     }
     let subreaper =
         |e: nix::Error| ServeError::System { what: "become a subreaper", source: e.into() };

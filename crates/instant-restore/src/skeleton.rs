@@ -16,12 +16,13 @@ use crate::{
 };
 use rustix::fs::{CWD, Mode, OFlags, openat};
 use sempre_backup::{Entry, EntryContent, PART_BYTES, Segment};
+use sempre_fs_util::create_private_dir;
 use std::{
     collections::{BTreeMap, VecDeque},
-    fs::{self, DirBuilder, File, Permissions},
+    fs::{self, File, Permissions},
     io,
     ops::Range,
-    os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt, lchown, symlink},
+    os::unix::fs::{MetadataExt, PermissionsExt, lchown, symlink},
     path::{Path, PathBuf},
     sync::Arc,
 };
@@ -197,7 +198,7 @@ impl Skeleton<'_> {
     }
 
     fn make_dir_at(&self, at: &Path) -> Result<()> {
-        let made = match DirBuilder::new().recursive(true).mode(0o700).create(at) {
+        let made = match create_private_dir(at) {
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Ok(()),
             made => made,
         };

@@ -1,12 +1,12 @@
 //! File helpers with atomic replacement: a crash leaves the old or the new content, never a mix.
 
 use crate::{Error, Result};
-use sempre_fs_util::locked;
+use sempre_fs_util::{create_private_dir, locked};
 use std::{
     collections::BTreeMap,
     fs,
     hash::{BuildHasher, BuildHasherDefault, DefaultHasher},
-    os::unix::fs::{DirBuilderExt, PermissionsExt},
+    os::unix::fs::PermissionsExt,
     path::{Path, PathBuf},
     sync::Mutex,
 };
@@ -25,10 +25,7 @@ pub(crate) fn sync_dir(dir: &Path) -> Result<()> {
 
 /// Syncs the directory that contains `path`.
 pub(crate) fn sync_parent(path: &Path) -> Result<()> {
-    match path.parent() {
-        Some(parent) if !parent.as_os_str().is_empty() => sync_dir(parent),
-        _ => sync_dir(Path::new(".")),
-    }
+    sempre_fs_util::sync_parent(path).map_err(Error::io("sync the directory of", path))
 }
 
 /// Writes a private (0600) file atomically and durably. Returns whether the content changed.
@@ -78,11 +75,7 @@ fn replace(path: &Path, content: &[u8], durable: bool) -> Result<bool> {
 
 /// Creates a private (0700) directory and its parents.
 pub(crate) fn private_dir(path: &Path) -> Result<()> {
-    fs::DirBuilder::new()
-        .recursive(true)
-        .mode(0o700)
-        .create(path)
-        .map_err(Error::io("create the directory", path))
+    create_private_dir(path).map_err(Error::io("create the directory", path))
 }
 
 /// Restricts a file to its owner, unless it already is.

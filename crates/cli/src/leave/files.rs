@@ -4,10 +4,10 @@ use super::unfinished;
 use crate::{privileges, subprocess::system, terminal::fail::Fail};
 use nix::unistd::Uid;
 use sempre_engine::departure::Edit;
-use sempre_fs_util::{if_found, rename_new, write_durably};
+use sempre_fs_util::{if_found, rename_new, sync_parent, write_durably};
 use sempre_member::Config;
 use std::{
-    fs::{self, File, Permissions},
+    fs::{self, Permissions},
     io,
     os::unix::fs::{MetadataExt, PermissionsExt, lchown},
     path::{Path, PathBuf},
@@ -52,11 +52,6 @@ fn write(edit: &Edit, group: Option<u32>) -> io::Result<()> {
     }
     fs::rename(&staged, &path)?;
     sync_parent(&path)
-}
-
-fn sync_parent(path: &Path) -> io::Result<()> {
-    let parent = path.parent().filter(|it| !it.as_os_str().is_empty());
-    File::open(parent.unwrap_or(Path::new(".")))?.sync_all()
 }
 
 /// The targets of the links in a data directory and its subdirectories, such as those of tablespaces

@@ -8,15 +8,15 @@ use crate::PostgresServer;
 use anyhow::{Context, Result, bail, ensure};
 use sempre_backup::{Repository, SegmentName, segment_name};
 use sempre_backup_postgres::{PageTrace, archived_part, is_intact_page, page_lsn, timeline_of};
-use sempre_fs_util::{run_blocking, write_durably};
+use sempre_fs_util::{create_private_dir, run_blocking, write_durably};
 use sempre_member::clock;
 use sempre_model::Lsn;
 use sempre_postgres::{ControlState, History, Session};
 use std::{
     collections::BTreeSet,
-    fs::{self, DirBuilder, File},
+    fs::{self, File},
     ops::Range,
-    os::unix::fs::{DirBuilderExt, FileExt},
+    os::unix::fs::FileExt,
     path::PathBuf,
     time::Duration,
 };
@@ -231,7 +231,7 @@ impl Target<'_> {
         let name = place.file.path().replace('/', "-");
         let path = dir.join(format!("{}-{name}-page-{}", clock::now_unix_ms(), place.block));
         let store = || -> std::io::Result<()> {
-            DirBuilder::new().recursive(true).mode(0o700).create(&dir)?;
+            create_private_dir(&dir)?;
             write_durably(&path, bytes, 0o600)?;
             File::open(self.server.dir.root())?.sync_all()?;
             let mut all: Vec<PathBuf> = fs::read_dir(&dir)?.flatten().map(|it| it.path()).collect();

@@ -8,15 +8,15 @@ use rustix::{
     ioctl::{Opcode, opcode},
     process::{Pid, Signal, kill_process_group},
 };
-use sempre_fs_util::mounts::Mount;
+use sempre_fs_util::{create_private_dir, mounts::Mount};
 use serde::{Deserialize, Serialize};
 use std::{
-    fs::{self, DirBuilder, File},
+    fs::{self, File},
     io::{self, Read, Seek},
     os::{
         fd::AsRawFd,
         unix::{
-            fs::{DirBuilderExt, FileExt, MetadataExt},
+            fs::{FileExt, MetadataExt},
             process::CommandExt,
         },
     },
@@ -74,11 +74,7 @@ pub(super) fn recover(dir: &Path, undo: fn(&mut Journal) -> Result<()>) {
 impl Journal {
     /// Locks the journal of a device, and undoes what an earlier session has left.
     pub fn open(dir: &Path, device: &str) -> Result<Self> {
-        DirBuilder::new()
-            .recursive(true)
-            .mode(0o700)
-            .create(dir)
-            .map_err(Error::io("create", dir))?;
+        create_private_dir(dir).map_err(Error::io("create", dir))?;
         let path = dir.join(blake3::hash(device.as_bytes()).to_hex().as_str());
         let deadline = Instant::now() + LOCK_TIMEOUT;
         while Instant::now() < deadline {

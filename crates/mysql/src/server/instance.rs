@@ -1,11 +1,9 @@
 //! A server instance: its directories, start command and log.
 
 use crate::{ADMIN, Error, Flavour, Installation, Result, Shared, quoted};
-use sempre_fs_util::log_tail;
+use sempre_fs_util::{create_private_dir, log_tail};
 use sempre_model::{MemberId, NodeId};
 use std::{
-    fs,
-    os::unix::fs::DirBuilderExt,
     path::{Path, PathBuf},
     process::{Output, Stdio},
 };
@@ -172,7 +170,7 @@ impl Instance {
 }
 
 pub(crate) fn make_dir(dir: &Path) -> Result<()> {
-    fs::DirBuilder::new().recursive(true).mode(0o700).create(dir).map_err(Error::io("create", dir))
+    create_private_dir(dir).map_err(Error::io("create", dir))
 }
 
 /// The last error lines of a server's output, or its last lines if there are no errors.

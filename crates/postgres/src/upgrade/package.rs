@@ -4,13 +4,14 @@
 //! The package is a line of JSON, followed by the contents of the copied files.
 
 use crate::server::external_dirs::is_of;
+use sempre_fs_util::create_private_dir;
 use sempre_model::Lsn;
 use serde::{Deserialize, Serialize};
 use std::{
     collections::HashMap,
-    fs::{self, DirBuilder, File, Metadata, OpenOptions},
+    fs::{self, File, Metadata, OpenOptions},
     io::{self, BufRead, BufReader, ErrorKind, Read, Seek, SeekFrom, Write},
-    os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, symlink},
+    os::unix::fs::{MetadataExt, OpenOptionsExt, symlink},
     path::{Path, PathBuf},
 };
 
@@ -71,10 +72,6 @@ fn walk(root: &Path, wanted: fn(&str) -> bool) -> io::Result<Vec<(PathBuf, Metad
     Ok(found)
 }
 
-fn make_dir(path: &Path) -> io::Result<()> {
-    DirBuilder::new().recursive(true).mode(0o700).create(path)
-}
-
 /// Lets a private server in `new` read the administrator's files of `old`, such as certificates.
 pub(super) fn link_own_files(old: &Path, new: &Path) -> io::Result<()> {
     for entry in fs::read_dir(old)? {
@@ -93,10 +90,10 @@ pub(super) fn link_own_files(old: &Path, new: &Path) -> io::Result<()> {
 
 /// Copies a directory durably.
 pub(super) fn copy(from: &Path, to: &Path) -> io::Result<()> {
-    make_dir(to)?;
+    create_private_dir(to)?;
     for (path, metadata) in walk(from, |_| true)? {
         match metadata.is_dir() {
-            true => make_dir(&to.join(path))?,
+            true => create_private_dir(&to.join(path))?,
             false => drop(fs::copy(from.join(&path), to.join(path))?),
         }
     }
@@ -175,13 +172,13 @@ impl Package {
     pub(super) fn unpack(&self, old: &Path, new: &Path) -> io::Result<()> {
         let (manifest, mut contents) = self.open()?;
         // A tablespace keeps its OID, and this member may have it at another place than the primary.
-        make_dir(&new.join(TABLESPACES))?;
+        create_private_dir(&new.join(TABLESPACES))?;
         for link in fs::read_dir(old.join(TABLESPACES))? {
             let link = link?;
             let location = old.join(TABLESPACES).join(fs::read_link(link.path())?);
             symlink(location, new.join(TABLESPACES).join(link.file_name()))?;
         }
-        manifest.directories.iter().try_for_each(|path| make_dir(&new.join(path)))?;
+        manifest.directories.iter().try_for_each(|path| create_private_dir(&new.join(path)))?;
         for (path, bytes) in manifest.copies {
             let mut options = OpenOptions::new();
             let mut file = options.write(true).create_new(true).mode(0o600).open(new.join(path))?;
