@@ -5,6 +5,7 @@
 //! configuration from the directory of its library, so the private server gets another one.
 
 use sempre_backup_jobs::{Error, Result};
+use sempre_fs_util::if_found;
 use sempre_mysql::Installation;
 use serde_json::{Value, json};
 use std::{
@@ -37,10 +38,8 @@ impl Keyring {
         let text = fs::read(plugins.join(CONFIGURATION)).unwrap_or_default();
         let configuration: Value = serde_json::from_slice(&text).unwrap_or_default();
         let Some(path) = configuration["path"].as_str() else { return Ok(None) };
-        let original = match fs::read(path) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
-            read => read.map_err(Error::io("read the keyring", path))?,
-        };
+        let original = if_found(fs::read(path)).map_err(Error::io("read the keyring", path))?;
+        let original = original.unwrap_or_default();
         let keyring = Self { plugin_dir: work.join("plugin"), copy: data_dir.join(COPY), original };
         keyring.write(&plugins).map_err(Error::io("copy the keyring to", data_dir))?;
         Ok(Some(keyring))

@@ -3,7 +3,7 @@
 use anyhow::{Context, Result};
 use sempre_api::codes;
 use sempre_decide::member::DataDir;
-use sempre_fs_util::create_private_dir;
+use sempre_fs_util::{create_private_dir, if_found};
 use sempre_member::{
     MemberDir, clock,
     member_dir::{read_json, write_json},
@@ -113,10 +113,7 @@ pub fn salvage(dir: &MemberDir) -> Result<Option<String>> {
 }
 
 fn files_below(dir: &Path) -> io::Result<Vec<PathBuf>> {
-    let entries = match fs::read_dir(dir) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
-        entries => entries?,
-    };
+    let Some(entries) = if_found(fs::read_dir(dir))? else { return Ok(Vec::new()) };
     let mut files = Vec::new();
     for entry in entries {
         let entry = entry?;

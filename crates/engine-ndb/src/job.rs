@@ -151,7 +151,7 @@ impl NdbJob<'_> {
                 self.reload().await?;
             }
             sempre_fs_util::write_durably(&member.prepared_file(), b"", 0o600)?;
-            run_blocking(|| sempre_fs_util::remove(&staged))?;
+            sempre_fs_util::remove(&staged)?;
         }
         // The rule would repeat the job until a heartbeat has the result.
         let _ = member

@@ -21,8 +21,9 @@ use nix::{
         timerfd::{ClockId, Expiration, TimerFd, TimerFlags, TimerSetTimeFlags},
     },
 };
+use sempre_fs_util::if_found;
 use std::{
-    fs, io,
+    fs,
     os::{
         fd::AsFd,
         unix::net::{UnixListener, UnixStream},
@@ -57,10 +58,7 @@ impl Server {
             return Err(ServeError::PathTooLong { path, length });
         }
         let file = |source| ServeError::File { what: "listen on", path: path.clone(), source };
-        match fs::remove_file(&path) {
-            Err(e) if e.kind() != io::ErrorKind::NotFound => return Err(file(e)),
-            _ => {}
-        }
+        if_found(fs::remove_file(&path)).map_err(file)?;
         // Create the socket with mode 0600.
         let mask = umask(Mode::from_bits_truncate(0o177));
         let listener = UnixListener::bind(&path).map_err(file);

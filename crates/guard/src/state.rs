@@ -7,6 +7,7 @@
 //! The file is replaced by a rename after an fsync, so an update is atomic.
 
 use crate::{data_stamp::DataStamp, error::ServeError, orphans::kill_orphans_once};
+use sempre_fs_util::if_found;
 use sempre_model::Generation;
 use serde::{Deserialize, Serialize};
 use std::{
@@ -48,11 +49,8 @@ impl State {
     pub fn load(dir: &Path) -> Result<State, ServeError> {
         let path = dir.join(STATE_NAME);
         let file_error = |source| ServeError::File { what: "read", path: path.clone(), source };
-        let size = match fs::metadata(&path) {
-            Ok(m) => m.len(),
-            Err(e) if e.kind() == io::ErrorKind::NotFound => return Ok(State::default()),
-            Err(e) => return Err(file_error(e)),
-        };
+        let found = if_found(fs::metadata(&path)).map_err(file_error)?;
+        let Some(size) = found.map(|found| found.len()) else { return Ok(State::default()) };
         let damaged = |reason: &str| ServeError::DamagedState {
             path: path.clone(),
             reason: reason.to_owned(),

@@ -1,7 +1,7 @@
 //! File helpers with atomic replacement: a crash leaves the old or the new content, never a mix.
 
 use crate::{Error, Result};
-use sempre_fs_util::{create_private_dir, locked};
+use sempre_fs_util::{create_private_dir, if_found, locked};
 use std::{
     collections::BTreeMap,
     fs,
@@ -90,22 +90,14 @@ pub(crate) fn make_private(path: &Path) -> Result<()> {
 
 /// Removes a file if it exists. Returns whether it existed.
 pub(crate) fn remove_file(path: &Path) -> Result<bool> {
-    match fs::remove_file(path) {
-        Ok(()) => {
-            sync_parent(path)?;
-            Ok(true)
-        }
-        Err(e) if e.kind() == std::io::ErrorKind::NotFound => Ok(false),
-        Err(e) => Err(Error::io("remove", path)(e)),
-    }
+    let removed = if_found(fs::remove_file(path)).map_err(Error::io("remove", path))?;
+    removed.map_or(Ok(false), |()| sync_parent(path).map(|()| true))
 }
 
 /// Removes a directory tree if it exists.
 pub(crate) fn remove_tree(path: &Path) -> Result<()> {
-    match sempre_fs_util::run_blocking(|| fs::remove_dir_all(path)) {
-        Err(e) if e.kind() != std::io::ErrorKind::NotFound => Err(Error::io("remove", path)(e)),
-        _ => Ok(()),
-    }
+    let removed = sempre_fs_util::run_blocking(|| fs::remove_dir_all(path));
+    if_found(removed).map(drop).map_err(Error::io("remove", path))
 }
 
 #[cfg(test)]

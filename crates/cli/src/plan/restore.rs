@@ -7,12 +7,12 @@ use super::child::{self, options, sempre};
 use crate::{arguments::Location, backup::location, terminal::fail::Fail};
 use sempre_api::units::{show_bytes, show_time};
 use sempre_backup_jobs::RepositoryLocation;
-use sempre_fs_util::LOST_AND_FOUND;
+use sempre_fs_util::{LOST_AND_FOUND, if_found};
 use sempre_plan::{Attempt, Failure, Outcome, Restore, RestoreKind, Source};
 use serde_json::Value;
 use std::{
     fs::{self, File},
-    io::{self, ErrorKind},
+    io,
     os::unix::fs::{FileTypeExt, MetadataExt, OpenOptionsExt, fchown},
     path::{Path, PathBuf},
 };
@@ -134,10 +134,7 @@ impl Staged {
     fn remove(&self) -> io::Result<()> {
         // The restore of an image has a temporary file of its own.
         for path in [self.0.clone(), self.0.with_added_extension("sempre-partial")] {
-            match sempre_fs_util::remove_entry(&path) {
-                Err(error) if error.kind() != ErrorKind::NotFound => return Err(error),
-                _ => {}
-            }
+            if_found(sempre_fs_util::remove_entry(&path))?;
         }
         Ok(())
     }

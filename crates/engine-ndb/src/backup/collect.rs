@@ -17,7 +17,6 @@ use crate::{
 };
 use anyhow::{Context, Result, bail, ensure};
 use sempre_backup::SourceContent;
-use sempre_fs_util::run_blocking;
 use sempre_member::{clock::now_unix_ms, member_dir::write_json};
 use sempre_model::{
     MemberId,
@@ -133,7 +132,7 @@ async fn serve(member: &NdbMember, staging: &Path, mut stream: UnixStream) {
         let _ = stream.read_u8().await;
     }
     if member.prepared_file().exists() {
-        let _ = run_blocking(|| sempre_fs_util::remove(staging));
+        let _ = sempre_fs_util::remove(staging);
     }
 }
 
@@ -186,7 +185,7 @@ async fn collect(member: &NdbMember, id: u32, staging: &Path) -> Result<()> {
     let (state, mut session) = (member.record(), member.session().await?);
     ensure!(member.prepared_file().exists(), "the SQL node is not ready; repeat the backup later");
 
-    run_blocking(|| sempre_fs_util::remove(staging))?;
+    sempre_fs_util::remove(staging)?;
     create_private_dir(staging)?;
     session.wait_briefly().await?;
     restorable::check_names(&mut session).await?;

@@ -31,11 +31,10 @@ use crate::{
     },
 };
 use options::{SUSPECT, SUSPECT_DEFAULT};
-use sempre_fs_util::log_tail;
+use sempre_fs_util::{if_found, log_tail};
 use sempre_model::Lsn;
 use std::{
-    fs,
-    io::{self, ErrorKind},
+    fs, io,
     net::{IpAddr, Ipv4Addr},
     path::{Path, PathBuf},
     process::Stdio,
@@ -319,10 +318,7 @@ impl Instance {
     ) -> Result<()> {
         let path = self.state_file();
         let Some(GaleraPosition { history, last }) = stand else {
-            return match fs::remove_file(&path) {
-                Err(e) if e.kind() != ErrorKind::NotFound => Err(Error::io("remove", &path)(e)),
-                _ => Ok(()),
-            };
+            return if_found(fs::remove_file(&path)).map(drop).map_err(Error::io("remove", &path));
         };
         let may = u8::from(may_form);
         let text = format!(

@@ -4,9 +4,10 @@
 //! ones. Positions alone then suggest that a member with the lost transactions merely lags.
 
 use crate::{Error, Instance, Result, server::disk::write_json};
+use sempre_fs_util::if_found;
 use sempre_model::Lsn;
 use serde::{Deserialize, Serialize};
-use std::{fs, io::ErrorKind};
+use std::fs;
 
 /// The file is in the data directory, so that it returns to a snapshot with the data. A state
 /// transfer of Galera keeps the files whose names end like this.
@@ -55,10 +56,8 @@ impl Instance {
     /// The lineage of the data. `None` for restored data, and for those of an earlier release.
     pub fn lineage(&self) -> Result<Option<Lineage>> {
         let path = self.layout.data_dir.join(FILE);
-        let bytes = match fs::read(&path) {
-            Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
-            bytes => bytes.map_err(Error::io("read", &path))?,
-        };
+        let bytes = if_found(fs::read(&path)).map_err(Error::io("read", &path))?;
+        let Some(bytes) = bytes else { return Ok(None) };
         let damaged =
             |error| Error::InvalidState(format!("{} is damaged: {error}", path.display()));
         serde_json::from_slice(&bytes).map_err(damaged)

@@ -13,11 +13,12 @@ use crate::{
     server::{disk::write_json, settings::CLOSED},
 };
 use nix::unistd::Pid;
+use sempre_fs_util::if_found;
 use sempre_wire::my::binlog::MAGIC;
 use serde::{Deserialize, Serialize};
 use std::{
     fs::{self, File},
-    io::{ErrorKind, Read},
+    io::Read,
     path::{Path, PathBuf},
 };
 
@@ -66,11 +67,9 @@ impl History {
 /// The time at which a binary log was created. None if it does not exist.
 pub(crate) fn created(log: &Path) -> Result<Option<u32>> {
     let mut head = [0; MAGIC.len() + 4];
-    match File::open(log).and_then(|mut file| file.read_exact(&mut head)) {
-        Ok(()) => Ok(Some(u32::from_le_bytes([head[4], head[5], head[6], head[7]]))),
-        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
-        Err(error) => Err(Error::io("read", log)(error)),
-    }
+    let read = if_found(File::open(log).and_then(|mut file| file.read_exact(&mut head)));
+    let read = read.map_err(Error::io("read", log))?;
+    Ok(read.map(|()| u32::from_le_bytes([head[4], head[5], head[6], head[7]])))
 }
 
 pub(crate) fn file_name(log: Option<&PathBuf>) -> String {

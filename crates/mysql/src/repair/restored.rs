@@ -7,7 +7,8 @@ use crate::{
     repair::copy::COPY,
     server::disk::{MARKER_FILE, write_durably, write_json},
 };
-use std::{fs, io::ErrorKind, path::Path};
+use sempre_fs_util::if_found;
+use std::{fs, path::Path};
 
 /// Marks data that have no position in a Galera group. The storage engine still has the position of
 /// the backup, but later transactions were applied outside the group.
@@ -42,12 +43,8 @@ impl Instance {
     pub fn mark_in_group(&self) -> Result<()> {
         let dir = &self.layout.data_dir;
         let path = dir.join(OUTSIDE_GROUP);
-        match fs::remove_file(&path) {
-            Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
-            removed => {
-                removed.and_then(|()| sempre_fs_util::sync(dir)).map_err(Error::io("remove", &path))
-            }
-        }
+        let removed = fs::remove_file(&path).and_then(|()| sempre_fs_util::sync(dir));
+        if_found(removed).map(drop).map_err(Error::io("remove", &path))
     }
 }
 

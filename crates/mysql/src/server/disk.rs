@@ -5,6 +5,7 @@
 
 use crate::{Error, Flavour, History, Instance, Result, Session, server::installation::release_in};
 use nix::unistd::{AccessFlags, access, geteuid};
+use sempre_fs_util::if_found;
 use serde::{Deserialize, Serialize};
 use std::{
     ffi::OsStr,
@@ -283,10 +284,7 @@ pub(crate) fn write_json(path: &Path, value: &impl Serialize) -> Result<()> {
 
 /// The text of a file; empty if it does not exist.
 pub(crate) fn read_or_empty(path: &Path) -> Result<String> {
-    match fs::read_to_string(path) {
-        Err(e) if e.kind() == ErrorKind::NotFound => Ok(String::new()),
-        text => text.map_err(Error::io("read", path)),
-    }
+    Ok(if_found(fs::read_to_string(path)).map_err(Error::io("read", path))?.unwrap_or_default())
 }
 
 #[cfg(test)]

@@ -6,6 +6,7 @@
 //! works without summaries.
 
 use crate::{Error, Instance, Result, Session};
+use sempre_fs_util::if_found;
 use sempre_model::ids::{Lsn, Timeline};
 use std::{
     fs::{self, File},
@@ -94,10 +95,8 @@ impl Instance {
     /// The existing summaries, in order.
     pub fn wal_summaries(&self) -> Result<Vec<WalSummary>> {
         let dir = self.wal_dir().join("summaries");
-        let entries = match fs::read_dir(&dir) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
-            entries => entries.map_err(Error::io("list", &dir))?,
-        };
+        let entries = if_found(fs::read_dir(&dir)).map_err(Error::io("list", &dir))?;
+        let Some(entries) = entries else { return Ok(Vec::new()) };
         let mut found = Vec::new();
         for entry in entries.take(FILES_MAX) {
             let entry = entry.map_err(Error::io("list", &dir))?;

@@ -4,7 +4,8 @@
 //! parameter on the next line therefore marks the line as the agent's.
 
 use crate::{APPLY_DELAY, Error, Instance, Result, files, parameters::parse_line};
-use std::{fs, io::ErrorKind};
+use sempre_fs_util::if_found;
+use std::fs;
 
 /// The placeholder. Its value is the name of the suspended parameter.
 const MARK: &str = "sempre.suspended";
@@ -25,11 +26,7 @@ impl Instance {
 
     fn set_override(&self, name: &str, off: &str, suspend: bool) -> Result<bool> {
         let file = self.auto_conf();
-        let text = match fs::read(&file) {
-            Ok(text) => text,
-            Err(error) if error.kind() == ErrorKind::NotFound => Vec::new(),
-            Err(error) => return Err(Error::io("read", &file)(error)),
-        };
+        let text = if_found(fs::read(&file)).map_err(Error::io("read", &file))?.unwrap_or_default();
         let Some(next) = changed(&text, name, off, suspend) else { return Ok(false) };
         files::write_atomically(&file, &next)?;
         self.signal_reload();

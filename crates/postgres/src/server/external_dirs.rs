@@ -7,7 +7,7 @@
 //! interrupted clone. Files that do not belong to this member are never touched.
 
 use crate::{Error, Instance, Replication, Result, Upstream, files};
-use sempre_fs_util::{LOST_AND_FOUND, TEMPORARY_RESERVE, old_data};
+use sempre_fs_util::{LOST_AND_FOUND, TEMPORARY_RESERVE, if_found, old_data};
 use serde::{Deserialize, Serialize};
 use std::{
     collections::BTreeSet,
@@ -199,11 +199,8 @@ impl Instance {
     /// The external directories in the marker. The marker of a rewind lists none.
     pub(crate) fn marked_external_dirs(&self) -> Result<ExternalDirs> {
         let marker = self.rewind_marker();
-        match fs::read(&marker) {
-            Ok(note) => Ok(serde_json::from_slice(&note).unwrap_or_default()),
-            Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(ExternalDirs::default()),
-            Err(e) => Err(Error::io("read", &marker)(e)),
-        }
+        let note = if_found(fs::read(&marker)).map_err(Error::io("read", &marker))?;
+        Ok(note.and_then(|note| serde_json::from_slice(&note).ok()).unwrap_or_default())
     }
 }
 
@@ -281,10 +278,7 @@ pub(crate) fn names(dir: &Path) -> Result<Vec<OsString>> {
     let read = || -> io::Result<Vec<OsString>> {
         fs::read_dir(dir)?.map(|entry| Ok(entry?.file_name())).collect()
     };
-    match read() {
-        Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
-        names => names.map_err(Error::io("read", dir)),
-    }
+    Ok(if_found(read()).map_err(Error::io("read", dir))?.unwrap_or_default())
 }
 
 #[cfg(test)]

@@ -1,6 +1,7 @@
 //! Inspects a data directory without changing it.
 
 use crate::{ControlData, Instance};
+use sempre_fs_util::if_found;
 use std::{
     fs,
     os::unix::fs::{MetadataExt, PermissionsExt},
@@ -68,10 +69,8 @@ impl Instance {
     fn inspect_files(&self) -> Result<DataDir, Foreign> {
         let dir = &self.layout.data_dir;
         let unreadable = |e: std::io::Error| Foreign::Unreadable(e.to_string());
-        let meta = match fs::metadata(dir) {
-            Err(e) if e.kind() == std::io::ErrorKind::NotFound => return Ok(DataDir::Missing),
-            other => other.map_err(unreadable)?,
-        };
+        let meta = if_found(fs::metadata(dir)).map_err(unreadable)?;
+        let Some(meta) = meta else { return Ok(DataDir::Missing) };
         if !meta.is_dir() {
             return Err(Foreign::Unreadable("it is not a directory".into()));
         }

@@ -12,10 +12,10 @@ use nix::{
     unistd::{AccessFlags, Pid, Uid, access},
 };
 use sempre_api::units::show_bytes;
-use sempre_fs_util::free_bytes;
+use sempre_fs_util::{free_bytes, if_found};
 use std::{
     fs::{self, DirBuilder, File, Permissions},
-    io::{self, ErrorKind},
+    io,
     os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt},
     path::{Path, PathBuf},
     time::{Duration, Instant},
@@ -144,10 +144,7 @@ fn remove(dir: &Path) -> io::Result<()> {
     }
     sempre_backup_postgres::detach_below(dir).map_err(io::Error::other)?;
     for entry in fs::read_dir(dir)?.flatten().filter(|entry| entry.file_name() != MARKER) {
-        match sempre_fs_util::remove_entry(&entry.path()) {
-            Err(error) if error.kind() != ErrorKind::NotFound => return Err(error),
-            _ => {}
-        }
+        if_found(sempre_fs_util::remove_entry(&entry.path()))?;
     }
     fs::remove_dir_all(dir)
 }

@@ -5,7 +5,8 @@ use crate::{
     Error, Instance, Result, Session, is_disk_full,
     server::disk::{read_or_empty, write_json},
 };
-use std::{fs, io::ErrorKind};
+use sempre_fs_util::if_found;
+use std::fs;
 
 /// The file is in the data directory, because it describes these data.
 const FILE: &str = "recovery-failure.sempre.json";
@@ -37,9 +38,6 @@ impl Instance {
         if let Some(why) = why {
             return write_json(&path, &why);
         }
-        match fs::remove_file(&path) {
-            Err(e) if e.kind() != ErrorKind::NotFound => Err(Error::io("remove", &path)(e)),
-            _ => Ok(()),
-        }
+        if_found(fs::remove_file(&path)).map(drop).map_err(Error::io("remove", &path))
     }
 }
