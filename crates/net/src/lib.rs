@@ -48,8 +48,8 @@ pub use rpc::{
 };
 pub use server::{IsMember, PeerServer, ServerError};
 pub use tls::{
-    TrustError, client_config, database_client, https_client, https_client_by, https_server,
-    https_server_with, install_provider, private_socket_client, provider, self_signed, server_for,
-    unverified_client,
+    TrustError, chain_verifier, client_config, database_client, https_client, https_client_by,
+    https_server, https_server_with, install_provider, private_socket_client, provider,
+    self_signed, server_for, unverified_client,
 };
 pub use token::{BadToken, JoinToken, SiteToken, hash_secret};

@@ -384,6 +384,16 @@ pub fn unverified_client() -> Result<ClientConfig, Error> {
     config_of(CustomVerifier::new(|_, _, _, _| Ok(())), rustls::DEFAULT_VERSIONS)
 }
 
+/// Verifies like libpq's `verify-ca`, or like `require` if there are no roots.
+pub fn chain_verifier(roots: Option<RootCertStore>) -> Arc<dyn ServerCertVerifier> {
+    Arc::new(CustomVerifier::new(move |end_entity, intermediates, _, now| {
+        let Some(roots) = &roots else { return Ok(()) };
+        let parsed = ParsedCertificate::try_from(end_entity)?;
+        let algorithms = PROVIDER.signature_verification_algorithms.all;
+        verify_server_cert_signed_by_trust_anchor(&parsed, roots, intermediates, now, algorithms)
+    }))
+}
+
 fn config_of(
     verifier: CustomVerifier,
     versions: &[&'static SupportedProtocolVersion],

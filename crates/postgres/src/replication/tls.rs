@@ -2,17 +2,11 @@
 
 use crate::{Encryption, Error, Instance, Result, server::session::walsender::Startup};
 use rustls::{
-    ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme,
-    client::{
-        Resumption,
-        danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
-        verify_server_cert_signed_by_trust_anchor,
-    },
-    crypto::{CryptoProvider, ring, verify_tls12_signature, verify_tls13_signature_with_raw_key},
-    pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime, pem::PemObject},
-    server::ParsedCertificate,
+    ClientConfig, RootCertStore,
+    client::Resumption,
+    pki_types::{CertificateDer, PrivateKeyDer, ServerName, pem::PemObject},
 };
-use sha2::{Digest, Sha256, Sha384, Sha512};
+use sempre_wire::pg::scram::end_point;
 use std::{fs, future::Future, io, path::Path, pin::Pin, sync::Arc};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_postgres::tls::{ChannelBinding, MakeTlsConnect, TlsConnect, TlsStream};
@@ -32,21 +26,15 @@ pub(crate) struct Connector {
 impl Connector {
     /// A connector for a server in this TLS mode.
     pub(crate) fn new(instance: &Instance, encryption: Encryption) -> Result<Self> {
-        #[expect(
-            deprecated,
-            reason = "ring has no post-quantum key exchange, but is the only provider"
-        )]
-        let provider = Arc::new(ring::default_provider());
         let roots = match encryption {
             Encryption::Off | Encryption::Own => None,
             Encryption::Mutual | Encryption::ServerOnly => Some(roots(&instance.ca_pem())?),
         };
-        let verifier = Arc::new(Authority { provider: provider.clone(), roots });
-        let builder = ClientConfig::builder_with_provider(provider)
+        let builder = ClientConfig::builder_with_provider(sempre_net::provider())
             .with_safe_default_protocol_versions()
             .map_err(|e| unusable(&instance.ca_pem(), e))?
             .dangerous()
-            .with_custom_certificate_verifier(verifier);
+            .with_custom_certificate_verifier(sempre_net::chain_verifier(roots));
         let mut config = match encryption {
             Encryption::Mutual => {
                 let file = instance.member_pem();
@@ -90,58 +78,6 @@ fn roots(file: &Path) -> Result<RootCertStore> {
     let ca = CertificateDer::from_pem_slice(&read(file)?).map_err(|e| unusable(file, e))?;
     roots.add(ca).map_err(|e| unusable(file, e))?;
     Ok(roots)
-}
-
-/// Verifies like libpq's `verify-ca`, or like `require` if there are no roots.
-#[derive(Debug)]
-struct Authority {
-    provider: Arc<CryptoProvider>,
-    roots: Option<RootCertStore>,
-}
-
-impl ServerCertVerifier for Authority {
-    fn verify_server_cert(
-        &self,
-        end_entity: &CertificateDer<'_>,
-        intermediates: &[CertificateDer<'_>],
-        _: &ServerName<'_>,
-        _: &[u8],
-        now: UnixTime,
-    ) -> std::result::Result<ServerCertVerified, rustls::Error> {
-        if let Some(roots) = &self.roots {
-            let parsed = ParsedCertificate::try_from(end_entity)?;
-            let known = self.provider.signature_verification_algorithms.all;
-            verify_server_cert_signed_by_trust_anchor(&parsed, roots, intermediates, now, known)?;
-        }
-        Ok(ServerCertVerified::assertion())
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signed: &DigitallySignedStruct,
-    ) -> std::result::Result<HandshakeSignatureValid, rustls::Error> {
-        let known = &self.provider.signature_verification_algorithms;
-        verify_tls12_signature(message, certificate, signed, known)
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signed: &DigitallySignedStruct,
-    ) -> std::result::Result<HandshakeSignatureValid, rustls::Error> {
-        let known = &self.provider.signature_verification_algorithms;
-        // The parser of `rustls` refuses certificates of version 1.
-        let (_, parsed) = x509_parser::parse_x509_certificate(certificate)
-            .map_err(|_| rustls::CertificateError::BadEncoding)?;
-        verify_tls13_signature_with_raw_key(message, &parsed.public_key().raw.into(), signed, known)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.provider.signature_verification_algorithms.supported_schemes()
-    }
 }
 
 impl<S> MakeTlsConnect<S> for Connector
@@ -213,28 +149,5 @@ impl<S> Stream<S> {
 impl<S: AsyncRead + AsyncWrite + Unpin> TlsStream for Stream<S> {
     fn channel_binding(&self) -> ChannelBinding {
         self.end_point().map_or_else(ChannelBinding::none, ChannelBinding::tls_server_end_point)
-    }
-}
-
-/// `tls-server-end-point` (RFC 5929): the certificate's hash, by the function its signature uses.
-fn end_point(certificate: &[u8]) -> Option<Vec<u8>> {
-    let (_, parsed) = x509_parser::parse_x509_certificate(certificate).ok()?;
-    match parsed.signature_algorithm.algorithm.to_id_string().as_str() {
-        // ecdsa-with-SHA384, sha384WithRSAEncryption
-        "1.2.840.10045.4.3.3" | "1.2.840.113549.1.1.12" => {
-            Some(Sha384::digest(certificate).to_vec())
-        }
-        // ecdsa-with-SHA512, sha512WithRSAEncryption
-        "1.2.840.10045.4.3.4" | "1.2.840.113549.1.1.13" => {
-            Some(Sha512::digest(certificate).to_vec())
-        }
-        // SHA-256, which also replaces MD5 and SHA-1.
-        "1.2.840.10045.4.3.2"
-        | "1.2.840.113549.1.1.11"
-        | "1.2.840.10045.4.1"
-        | "1.2.840.113549.1.1.5"
-        | "1.2.840.113549.1.1.4" => Some(Sha256::digest(certificate).to_vec()),
-        // The RFC defines no hash for other algorithms (Ed25519, RSA-PSS).
-        _ => None,
     }
 }
