@@ -12,17 +12,13 @@ mod verdict;
 
 use crate::compare::drill_socket::Primary;
 use comparison::Comparison;
-use sempre_backup::{Progress, RestoreOptions, check_target};
+use sempre_backup::{Progress, check_target};
 use sempre_backup_jobs::{
     BackupEngine, DrillTask, Error, Recovered, RestoreRequest, Result, ScratchServer,
     drill_data_dir, expect_room, run_drill, worker,
 };
 use sempre_engine::{Driver, NO_DATABASE, OptionalDriver};
-use sempre_model::{
-    Lsn,
-    backup::{DrillReport, TargetPoint},
-    legacy::stored::NEW_BACKUP,
-};
+use sempre_model::{Lsn, backup::DrillReport, legacy::stored::NEW_BACKUP};
 use std::{fs, path::Path, sync::Arc};
 
 /// One drill.
@@ -52,14 +48,10 @@ pub async fn run_scheduled(driver: OptionalDriver, task: &DrillTask) -> Result<D
     let repository = task.location.open().await?;
     expect_room(&repository, &task.directory).await?;
     let bin_dir = engine.bin_dir(&task.server)?;
+    let target = drill_data_dir(&task.directory);
     let request = &RestoreRequest {
-        repository: &repository,
         bin_dir: bin_dir.as_deref(),
-        target: &drill_data_dir(&task.directory),
-        moment: TargetPoint::Latest.into(),
-        options: RestoreOptions { threads: task.threads, ..RestoreOptions::default() },
-        original_tablespaces: false,
-        program: worker::program(),
+        ..RestoreRequest::new(&repository, &target, task.threads, worker::program())
     };
     let DrillTask { location, run_dir, primary, checks, .. } = task;
     let drill = Drill {

@@ -9,7 +9,7 @@ use async_trait::async_trait;
 use sempre_backup::{Backup, Progress, Repository, RestoreOptions, Restored};
 use sempre_model::{
     ClusterState, Generation, Lsn, Member, Timeline, Topology,
-    backup::{ArchiveView, RecoveryTarget},
+    backup::{ArchiveView, RecoveryTarget, TargetPoint},
     site::LogPosition,
 };
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
@@ -182,6 +182,26 @@ pub struct RestoreRequest<'a> {
     pub original_tablespaces: bool,
     /// The path under which a server can run the `sempre` binary.
     pub program: PathBuf,
+}
+
+impl<'a> RestoreRequest<'a> {
+    /// A restore of the latest state into an empty directory, which also gets the tablespaces.
+    pub fn new(
+        repository: &'a Repository,
+        target: &'a Path,
+        threads: usize,
+        program: PathBuf,
+    ) -> Self {
+        Self {
+            repository,
+            bin_dir: None,
+            target,
+            moment: TargetPoint::Latest.into(),
+            options: RestoreOptions { threads, ..RestoreOptions::default() },
+            original_tablespaces: false,
+            program,
+        }
+    }
 }
 
 /// The last of these backups. Its coverage lists only the log after it.

@@ -4,7 +4,7 @@ use crate::{
     BackupEngine, DrillTask, Error, RestoreRequest, Result, drill::expect_room_for, drill_data_dir,
     worker,
 };
-use sempre_backup::{RestoreOptions, VerifyOptions};
+use sempre_backup::VerifyOptions;
 use sempre_model::backup::RecoveryTarget;
 use std::sync::Arc;
 
@@ -18,14 +18,10 @@ pub(crate) async fn run(
     let repository = task.location.open().await?;
     let (bin_dir, target) = (engine.bin_dir(&task.server)?, &drill_data_dir(&task.directory));
     let request = RestoreRequest {
-        repository: &repository,
         bin_dir: bin_dir.as_deref(),
-        // The drill directory may be unusable.
-        target: &task.run_dir,
         moment,
-        options: RestoreOptions { threads: task.threads, ..RestoreOptions::default() },
-        original_tablespaces: false,
-        program: worker::program(),
+        // The drill directory may be unusable.
+        ..RestoreRequest::new(&repository, &task.run_dir, task.threads, worker::program())
     };
     let backup = engine.choose_backup(&request).await?;
     let backup = backup.ok_or_else(|| Error::Refused("no backup leads to the target".into()))?;

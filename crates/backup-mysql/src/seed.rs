@@ -1,7 +1,7 @@
 //! Restores the data of a member: for a new standby, or for an in-place restore.
 
 use crate::restore::Restore;
-use sempre_backup::{Progress, RestoreOptions};
+use sempre_backup::Progress;
 use sempre_backup_jobs::{
     EngineData, Error, Job, RepositoryLocation, RestoreRequest, Result, Seeded, Task, worker,
 };
@@ -58,13 +58,9 @@ impl Seed {
         let goal = if is_galera { TargetPoint::Backup } else { TargetPoint::Latest };
         let latest = RecoveryTarget { stop_at_gap: true, ..goal.into() };
         let request = RestoreRequest {
-            repository: &repository,
             bin_dir: self.bin_dir.as_deref(),
-            target: &self.target,
             moment: self.to.clone().unwrap_or(latest),
-            options: RestoreOptions { threads: self.threads, ..RestoreOptions::default() },
-            original_tablespaces: false,
-            program: worker::program(),
+            ..RestoreRequest::new(&repository, &self.target, self.threads, worker::program())
         };
         let restore = Restore::plan(&request).await?.of_member();
         // An in-place restore was checked before any server stopped.

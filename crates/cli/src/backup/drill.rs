@@ -13,13 +13,10 @@ use crate::{
 };
 use sempre_agent::drill::Drill;
 use sempre_api::{BackupRequest, backup::responses::Changed, codes, units::show_ms};
-use sempre_backup::{Progress, RestoreOptions, check_target};
+use sempre_backup::{Progress, check_target};
 use sempre_backup_jobs::{RestoreRequest, expect_room};
 use sempre_member::MemberDir;
-use sempre_model::{
-    backup::{SourceId, TargetPoint},
-    engine::Positions,
-};
+use sempre_model::{backup::SourceId, engine::Positions};
 use serde_json::json;
 use std::{
     hash::{BuildHasher, RandomState},
@@ -88,13 +85,8 @@ pub fn run(global: &GlobalOptions, task: DrillTask) -> Result<(), Fail> {
         let engine = repository.identity().engine;
         let binaries = Binaries::of(Some(&config), engine);
         let mut request = RestoreRequest {
-            repository: &repository,
             bin_dir: bin_dir.as_deref(),
-            target: &target,
-            moment: TargetPoint::Latest.into(),
-            options: RestoreOptions { threads, ..RestoreOptions::default() },
-            original_tablespaces: false,
-            program: restore::program()?,
+            ..RestoreRequest::new(&repository, &target, threads, restore::program()?)
         };
         binaries.choose(&mut request).await?;
         // Missing binaries say nothing about the repository, so the cluster is not told.

@@ -20,9 +20,8 @@ use nix::{
     unistd::{Pid, Uid},
 };
 use sempre_api::units::show_bytes;
-use sempre_backup::{Progress, RestoreOptions};
+use sempre_backup::Progress;
 use sempre_backup_jobs::{DrillResult, RestoreRequest};
-use sempre_model::backup::TargetPoint;
 use sempre_plan::{Attempt, Failure, Outcome, Source, process::Log, say};
 use serde::{Deserialize, Serialize};
 use std::{
@@ -135,15 +134,8 @@ pub fn serve(global: &GlobalOptions, how: CopyArgs) -> Result<(), Fail> {
     let work = async {
         let repository = place.open().await.map_err(failed)?;
         let binaries = Binaries::of(config.as_ref(), engine);
-        let mut request = RestoreRequest {
-            repository: &repository,
-            bin_dir: None,
-            target: &data,
-            moment: TargetPoint::Latest.into(),
-            options: RestoreOptions { threads: restore::threads(), ..RestoreOptions::default() },
-            original_tablespaces: false,
-            program: restore::program()?,
-        };
+        let mut request =
+            RestoreRequest::new(&repository, &data, restore::threads(), restore::program()?);
         binaries.choose(&mut request).await?;
         let progress = Arc::new(Progress::default());
         let start = location::engine(&repository)?.start_scratch(&request, progress.clone());

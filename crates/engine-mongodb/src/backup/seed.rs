@@ -5,7 +5,7 @@ use super::restore::{self, LAYOUT};
 use crate::{Connection, set_config};
 use anyhow::{Context, Result, ensure};
 use bson::{Document, doc};
-use sempre_backup::{Progress, RestoreOptions};
+use sempre_backup::Progress;
 use sempre_backup_jobs::{Recovered, RepositoryLocation, RestoreRequest, Seeded, worker};
 use sempre_decide::replica_set::restore::TERM_DISTANCE;
 use sempre_model::{Generation, Member, MemberId, backup::RecoveryTarget};
@@ -41,13 +41,9 @@ impl Seed {
         let repository = self.location.open().await?;
         repository.expect_cluster(self.member.as_str(), self.system_identifier)?;
         let request = RestoreRequest {
-            repository: &repository,
             bin_dir: self.bin_dir.as_deref(),
-            target: &self.target,
             moment: self.moment.clone(),
-            options: RestoreOptions { threads: self.threads, ..RestoreOptions::default() },
-            original_tablespaces: false,
-            program: worker::program(),
+            ..RestoreRequest::new(&repository, &self.target, self.threads, worker::program())
         };
         if self.shares_disk {
             let (plan, _) = restore::prepare(&request).await?;

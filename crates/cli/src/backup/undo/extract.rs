@@ -14,7 +14,7 @@ use sempre_api::{
     codes,
     units::{show_bytes, show_ms},
 };
-use sempre_backup::{Progress, RestoreOptions};
+use sempre_backup::Progress;
 use sempre_backup_jobs::{
     RestoreRequest, ServerSpec,
     undo::{Destination, Extracted, Extraction},
@@ -91,13 +91,9 @@ pub fn extract(
         let repository = place.open().await.map_err(failed)?;
         let binaries = Binaries::of(config.as_ref(), engine);
         let mut restore = RestoreRequest {
-            repository: &repository,
             bin_dir: bin_dir.as_deref(),
-            target: &target,
             moment,
-            options: RestoreOptions { threads: how.threads(), ..RestoreOptions::default() },
-            original_tablespaces: false,
-            program: restore::program()?,
+            ..RestoreRequest::new(&repository, &target, how.threads(), restore::program()?)
         };
         binaries.choose(&mut restore).await?;
         let destination = match into {
