@@ -12,9 +12,7 @@ use crate::{
 };
 use anyhow::{Context, Result, bail, ensure};
 use bson::Document;
-use sempre_backup_jobs::{
-    EngineData, Error, Job, JobResult, RepositoryLocation, Seeded, Task, WorkerMessage, worker,
-};
+use sempre_backup_jobs::{EngineData, Error, Job, RepositoryLocation, Seeded, Task};
 use sempre_backup_log::Commit;
 use sempre_engine::{Instance, Outcome};
 use sempre_fs_util::create_private_dir;
@@ -115,13 +113,12 @@ impl MongoJob {
         shares_disk: bool,
     ) -> Result<Seeded> {
         let record = self.context.record.clone();
-        let cluster = record.cluster.as_ref().context("the cluster is not initialized")?;
         let location = RepositoryLocation::in_cluster(&record, repository, self.server.dir.tls());
         let seed = Seed {
             threads: sempre_backup_jobs::threads(&record.policy),
             location: location.with_context(|| format!("there is no repository {repository}"))?,
             member: self.server.config.name.clone(),
-            system_identifier: cluster.system_identifier.context("the cluster has no database")?,
+            system_identifier: self.context.system_identifier()?,
             bin_dir: self.server.installation.program.parent().map(PathBuf::from),
             target: self.staging_dir(),
             moment,
@@ -145,23 +142,8 @@ impl MongoJob {
         self.context.update(|applied| applied.set_data.is_staged = true)?;
         create_private_dir(&seed.target)
             .with_context(|| format!("cannot create {}", seed.target.display()))?;
-        let report = self.context.progress.clone();
-        let on_message = |message| {
-            let WorkerMessage::Progress(now) = message else { return };
-            let (done, total) = (now.done_bytes >> 20, now.total_bytes >> 20);
-            report(match now.total_bytes {
-                0 => format!("restoring from {repository}"),
-                all if now.done_bytes < all => {
-                    format!("restoring from {repository}: {done} of {total} MB")
-                }
-                _ => format!("restoring from {repository}: files restored, applying the oplog"),
-            });
-        };
         let job = Job { engine: Engine::Mongodb, task: Task::Seed(EngineData::encode(seed)?) };
-        match worker::run_to_completion(job, on_message).await? {
-            JobResult::Seeded(seeded) => Ok(seeded),
-            other => bail!("the restore worker returned an unexpected result: {other:?}"),
-        }
+        self.context.run_restore(job, repository, "applying the oplog").await
     }
 
     /// Starts a private server on the staged data. It has the member's own settings, which proves

@@ -54,11 +54,6 @@ impl MysqlJob {
         Ok(self.server.secrets()?.admin)
     }
 
-    pub fn system_identifier(&self) -> Result<u64> {
-        let cluster = self.record.cluster.as_ref().context("the cluster is not initialized")?;
-        cluster.system_identifier.context("the cluster has no identifier yet")
-    }
-
     /// The connection to the member from which this one replicates.
     pub fn upstream(&self, member: &MemberId) -> Result<Upstream> {
         let known = self

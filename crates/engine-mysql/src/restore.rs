@@ -4,7 +4,7 @@
 
 use crate::{MysqlJob, driver::MysqlDriver};
 use anyhow::{Context, Result, bail};
-use sempre_backup_jobs::{Error, JobResult, RepositoryLocation, Seeded, worker};
+use sempre_backup_jobs::{Error, Seeded};
 use sempre_backup_mysql::Seed;
 use sempre_engine::{Outcome, RestoredCluster};
 use sempre_guard::StopMode;
@@ -178,10 +178,7 @@ impl MysqlJob {
     /// A request for this member's data directory.
     pub(crate) fn seed_request(&self, repository: &str) -> Result<Seed> {
         let instance = &self.server.instance;
-        let tls = instance.layout.tls_dir.clone();
-        let location = RepositoryLocation::in_cluster(&self.record, repository, tls)
-            .with_context(|| format!("there is no repository {repository}"))?
-            .used_by(&self.server.config.name, &self.server.config.listen_addresses);
+        let location = self.repository_location(repository)?;
         Ok(Seed {
             threads: sempre_backup_jobs::threads(&self.record.policy),
             location,
@@ -200,11 +197,8 @@ impl MysqlJob {
         let request = self.seed_request(repository)?;
         let staged = self.server.instance.begin_restore()?;
         let seed = Seed { target: staged.dir().to_owned(), to, ..request };
-        let on_message = self.restore_progress(repository, "applying the binary log");
         let job = seed.job(self.record.engine())?;
-        let JobResult::Seeded(seeded) = worker::run_to_completion(job, on_message).await? else {
-            bail!("the restore worker returned an unexpected result");
-        };
+        let seeded = self.run_restore(job, repository, "applying the binary log").await?;
         let history = staged.adopt(&self.password()?).await?;
         Ok(Prepared { staged, seeded, history })
     }

@@ -4,7 +4,6 @@
 use super::PostgresJob;
 use anyhow::{Context, Result, bail};
 use sempre_backup::Repository;
-use sempre_backup_jobs::RepositoryLocation;
 use sempre_backup_postgres::{Position, archived_history, extend_wal};
 use sempre_decide::member::DataDir;
 use sempre_engine::Outcome;
@@ -12,11 +11,7 @@ use sempre_model::{Timeline, cluster_state::Fenced, command::Change};
 
 impl PostgresJob {
     async fn repository(&self, name: &str) -> Result<Repository> {
-        let tls = self.instance().layout.tls_dir.clone();
-        let location = RepositoryLocation::in_cluster(&self.record, name, tls)
-            .with_context(|| format!("there is no repository `{name}`"))?
-            .used_by(&self.server.config.name, &self.server.config.listen_addresses);
-        Ok(location.open().await?)
+        Ok(self.repository_location(name)?.open().await?)
     }
 
     /// Fetches the archived WAL beyond a fenced standby's position. The standby then has every
@@ -65,10 +60,5 @@ impl PostgresJob {
         let mut propose = vec![Change::Note { rule: "recover-from-backup".into(), text }];
         propose.extend(self.certificate_change().await);
         self.checked(propose).await
-    }
-
-    fn system_identifier(&self) -> Result<u64> {
-        let cluster = self.record.cluster.as_ref().context("the cluster is not initialized")?;
-        cluster.system_identifier.context("the cluster has no database yet")
     }
 }

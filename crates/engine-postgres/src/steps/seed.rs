@@ -3,7 +3,7 @@
 
 use super::PostgresJob;
 use anyhow::{Context, Result, bail};
-use sempre_backup_jobs::{Error, JobResult, RepositoryLocation, Seeded, worker};
+use sempre_backup_jobs::{Error, Seeded};
 use sempre_backup_postgres::Seed;
 use sempre_engine::Outcome;
 use sempre_guard::{StopMode, kill_orphans};
@@ -105,12 +105,8 @@ impl PostgresJob {
         history: Option<History>,
         to: Option<RecoveryTarget>,
     ) -> Result<Seeded> {
-        let cluster = self.record.cluster.as_ref().context("the cluster is not initialized")?;
-        let system_identifier = cluster.system_identifier.context("the cluster has no database")?;
-        let tls = self.instance().layout.tls_dir.clone();
-        let location = RepositoryLocation::in_cluster(&self.record, repository, tls)
-            .with_context(|| format!("there is no repository {repository}"))?
-            .used_by(&self.server.config.name, &self.server.config.listen_addresses);
+        let system_identifier = self.system_identifier()?;
+        let location = self.repository_location(repository)?;
         self.refuse_foreign().await?;
         self.stop(StopMode::Fast).await?;
         let data_dir = self.instance().layout.data_dir.clone();
@@ -122,14 +118,9 @@ impl PostgresJob {
         let instance = Box::new(self.instance().clone());
         let threads = sempre_backup_jobs::threads(&self.record.policy);
         let seed = Seed { instance, location, system_identifier, history, to, threads };
-        let on_message = self.restore_progress(repository, "replaying WAL");
-        match worker::run_to_completion(seed.job()?, on_message).await? {
-            JobResult::Seeded(seeded) => {
-                self.instance().end_seeding()?;
-                Ok(seeded)
-            }
-            other => bail!("the restore worker returned an unexpected result: {other:?}"),
-        }
+        let seeded = self.run_restore(seed.job()?, repository, "replaying WAL").await?;
+        self.instance().end_seeding()?;
+        Ok(seeded)
     }
 }
 

@@ -1,8 +1,8 @@
-//! Makes an automatic repair wait for its turn.
+//! The parts of a repair that the engines share: the wait for its turn, and the restore worker.
 
 use crate::JobContext;
-use anyhow::{Result, bail};
-use sempre_backup_jobs::WorkerMessage;
+use anyhow::{Context, Result, bail};
+use sempre_backup_jobs::{Job, JobResult, RepositoryLocation, Seeded, WorkerMessage, worker};
 use sempre_decide::repair::Turn;
 use sempre_model::MemberId;
 
@@ -47,21 +47,39 @@ impl JobContext {
         }
     }
 
-    /// Reports the progress of a restore worker. `last_stage` follows the restore of the files.
-    pub fn restore_progress(
+    /// The system identifier of the cluster's database.
+    pub fn system_identifier(&self) -> Result<u64> {
+        let cluster = self.record.cluster.as_ref().context("the cluster is not initialized")?;
+        cluster.system_identifier.context("the cluster has no database yet")
+    }
+
+    /// The location at which this member reaches a repository.
+    pub fn repository_location(&self, name: &str) -> Result<RepositoryLocation> {
+        let location = RepositoryLocation::in_cluster(&self.record, name, self.host.dir.tls())
+            .with_context(|| format!("there is no repository {name}"))?;
+        Ok(location.used_by(&self.host.config.name, &self.host.config.listen_addresses))
+    }
+
+    /// Runs a restore worker, and reports its progress. `last_stage` follows the restore of the files.
+    pub async fn run_restore(
         &self,
+        job: Job,
         repository: &str,
-        last_stage: &'static str,
-    ) -> impl Fn(WorkerMessage) + use<> {
-        let (report, what) = (self.progress.clone(), format!("restoring from {repository}"));
-        move |message| {
+        last_stage: &str,
+    ) -> Result<Seeded> {
+        let what = format!("restoring from {repository}");
+        let on_message = |message| {
             let WorkerMessage::Progress(now) = message else { return };
             let (done, total) = (now.done_bytes >> 20, now.total_bytes >> 20);
-            report(match now.total_bytes {
+            (self.progress)(match now.total_bytes {
                 0 => what.clone(),
                 all if now.done_bytes < all => format!("{what}: {done} of {total} MB"),
                 _ => format!("{what}: files restored, {last_stage}"),
             });
+        };
+        match worker::run_to_completion(job, on_message).await? {
+            JobResult::Seeded(seeded) => Ok(seeded),
+            other => bail!("the restore worker returned an unexpected result: {other:?}"),
         }
     }
 }
