@@ -6,7 +6,7 @@
 use crate::{options::Options, server::query};
 use sempre_backup::Backup;
 use sempre_backup_jobs::{Error, Result};
-use sempre_model::legacy::stored::lacks_durable_rows;
+use sempre_model::{legacy::stored::lacks_durable_rows, text::abridged};
 use sempre_mysql::{Flavour, Session};
 
 /// The number of tables that a note names.
@@ -22,11 +22,7 @@ pub(crate) async fn tables(session: &mut Session, condition: &str) -> Result<Vec
 }
 
 pub(crate) fn names(tables: &[String]) -> Option<String> {
-    let first = tables.chunks(NAMED_MAX).next()?.join(", ");
-    Some(match tables.len().saturating_sub(NAMED_MAX) {
-        0 => first,
-        more => format!("{first} and {more} more"),
-    })
+    (!tables.is_empty()).then(|| abridged(tables, NAMED_MAX))
 }
 
 /// The tables whose rows a backup lacks.

@@ -9,7 +9,7 @@ use crate::{
 use anyhow::Result;
 use async_trait::async_trait;
 use sempre_engine::{Audit, Auditor};
-use sempre_model::{Condition, MemberId, Warning};
+use sempre_model::{Condition, MemberId, Warning, text::abridged};
 use sempre_mysql::{SCHEDULER, Session};
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -69,13 +69,7 @@ pub async fn inventory(session: &mut Session) -> Result<Inventory> {
 
 /// The first of these names, for a message.
 pub fn sample<'a>(names: impl IntoIterator<Item = &'a String>) -> String {
-    let all = Vec::from_iter(names.into_iter().map(String::as_str));
-    match all.split_at_checked(8) {
-        Some((first, more)) if !more.is_empty() => {
-            format!("{} and {} more", first.join(", "), more.len())
-        }
-        _ => all.join(", "),
-    }
+    abridged(names, 8)
 }
 
 pub struct SqlAuditor {

@@ -8,7 +8,7 @@ use sempre_api::{Action, ActionError};
 use sempre_backup_jobs::ServerSpec;
 use sempre_consensus::Consensus;
 use sempre_model::{
-    ClusterState, MemberId, observation::Database, replay::SequenceValue,
+    ClusterState, MemberId, observation::Database, replay::SequenceValue, text::abridged,
     unreplicated::Unreplicated,
 };
 use sempre_net::RpcError;
@@ -320,8 +320,5 @@ pub struct ClusterHandle {
 /// heartbeat.
 pub fn short_list(names: &[String]) -> String {
     const LISTED_MAX: usize = 5;
-    match names.len().saturating_sub(LISTED_MAX) {
-        0 => names.join(", "),
-        more => format!("{} and {more} more", names[..LISTED_MAX].join(", ")),
-    }
+    abridged(names, LISTED_MAX)
 }

@@ -74,6 +74,7 @@ pub mod sessions;
 pub mod site;
 pub mod software;
 pub mod storage;
+pub mod text;
 pub mod tie_breaker;
 pub mod topology;
 pub mod unreplicated;

@@ -1,6 +1,9 @@
 //! Judges the digests of a restored copy, and collects the findings.
 
-use sempre_model::compare::{DataObject, DrillComparison, ObjectKind};
+use sempre_model::{
+    compare::{DataObject, DrillComparison, ObjectKind},
+    text::abridged,
+};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The digests of one read, by item. An item is a definition, or a bucket of rows.
@@ -98,21 +101,16 @@ impl Findings {
     /// The result, or the objects that differ.
     pub fn conclude(mut self) -> Result<DrillComparison, String> {
         if !self.different.is_empty() {
-            return Err(names(self.different.values()));
+            return Err(abridged(self.different.values(), NAMED_MAX));
         }
         self.tables.retain(|table| !self.not_compared.values().any(|all| all.contains(table)));
-        let line =
-            |(why, objects): (&String, &BTreeSet<_>)| format!("{}: {why}", names(objects.iter()));
+        let line = |(why, objects): (&String, &BTreeSet<_>)| {
+            format!("{}: {why}", abridged(objects, NAMED_MAX))
+        };
         let not_compared = self.not_compared.iter().map(line).collect();
         let (equal_tables, inconclusive) = (self.tables.len() as u64, self.inconclusive);
         Ok(DrillComparison { equal_tables, not_compared, inconclusive })
     }
-}
-
-fn names(all: impl ExactSizeIterator<Item = impl ToString>) -> String {
-    let more = all.len().saturating_sub(NAMED_MAX);
-    let first = Vec::from_iter(all.take(NAMED_MAX).map(|one| one.to_string())).join(", ");
-    if more == 0 { first } else { format!("{first} and {more} more") }
 }
 
 #[cfg(test)]

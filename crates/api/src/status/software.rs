@@ -4,6 +4,7 @@ use crate::snapshot::Snapshot;
 use sempre_model::{
     Condition, MemberId, Warning,
     observation::{Database, ProcessState},
+    text::abridged,
 };
 use std::collections::BTreeSet;
 
@@ -61,13 +62,9 @@ fn missing_extensions(servers: &Servers, found: &mut Vec<Warning>) {
         .collect();
     let all: BTreeSet<_> = installed.iter().flat_map(|(_, own)| own).copied().collect();
     for (name, own) in installed.iter().filter(|(_, own)| *own != all) {
-        let named = Vec::from_iter(all.difference(own).take(NAMED_MAX).copied()).join(", ");
-        let rest = match (all.len() - own.len()).saturating_sub(NAMED_MAX) {
-            0 => String::new(),
-            count => format!(" and {count} more"),
-        };
+        let named = abridged(all.difference(own), NAMED_MAX);
         found.push(Condition::ExtensionsMissing.of(name).warning(
-            format!("{name} lacks extensions or plugins that another member has: {named}{rest}"),
+            format!("{name} lacks extensions or plugins that another member has: {named}"),
             format!(
                 "replication does not install them, so statements that use them can fail on {name}"
             ),

@@ -14,6 +14,7 @@ use anyhow::{Result, ensure};
 use async_trait::async_trait;
 use bson::doc;
 use sempre_backup_jobs::{Error, ScratchServer};
+use sempre_model::text::abridged;
 use std::path::{Path, PathBuf};
 use tokio::{net::UnixStream, process::Command};
 
@@ -61,15 +62,10 @@ pub async fn recount(connection: &mut Connection, resized: &Resized) -> Result<O
             false => left.push(collection.namespace()),
         }
     }
-    let more = match left.len().saturating_sub(NAMED_MAX) {
-        0 => String::new(),
-        count => format!(" and {count} more"),
-    };
-    left.truncate(NAMED_MAX);
     Ok((!left.is_empty()).then(|| {
         format!(
-            "as after a crash, estimatedDocumentCount is inexact until you run `validate` on {}{more}",
-            left.join(", ")
+            "as after a crash, estimatedDocumentCount is inexact until you run `validate` on {}",
+            abridged(&left, NAMED_MAX)
         )
     }))
 }
