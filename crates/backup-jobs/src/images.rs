@@ -34,7 +34,6 @@ pub struct ImageTask {
     /// The number of threads, if the policy sets it.
     pub threads: Option<usize>,
     /// The stored data may be damaged.
-    #[serde(default)]
     pub verifies_first: bool,
 }
 

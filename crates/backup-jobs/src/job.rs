@@ -78,7 +78,6 @@ pub struct ArchiveTask {
     /// Whether the store is S3 and every failover seals its partial segments.
     pub partials_are_sealed: bool,
     /// The number of segments that may be stored concurrently.
-    #[serde(default)]
     pub uploads: usize,
 }
 
@@ -115,7 +114,6 @@ pub struct BaseBackupTask {
     /// The number of threads that copy files.
     pub threads: usize,
     /// The stored data may be damaged.
-    #[serde(default)]
     pub verifies_first: bool,
     /// The limit of the read rate.
     pub max_bytes_per_s: Option<u64>,

@@ -28,13 +28,11 @@ pub struct Seed {
     /// The staging directory.
     pub target: PathBuf,
     /// The number of threads that restore files.
-    #[serde(default)]
     pub threads: usize,
     /// The recovery target of an in-place restore. Without it, the member gets as much of the log
     /// as the repository has, and fetches the rest from the other members.
     pub to: Option<RecoveryTarget>,
     /// No member serves until this restore ends, so it accepts values that the replay generates.
-    #[serde(default)]
     pub is_last_resort: bool,
     /// A standby that only needs the log. `target` is then its data directory.
     pub catch_up: Option<crate::CatchUp>,

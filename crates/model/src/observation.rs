@@ -117,7 +117,6 @@ pub struct Database {
     /// Standby: the member that it replicates from.
     pub streaming_from: Option<MemberId>,
     /// Standby: the generation from whose primary it is known not to have diverged.
-    #[serde(default)]
     pub fits: Generation,
     /// Standby: the upstream's address in use.
     pub sender_host: Option<String>,
@@ -139,7 +138,6 @@ pub struct Database {
     #[serde(with = "crate::ids::optional_lsn")]
     pub recovered_lsn: Option<Lsn>,
     /// Primary: it was promoted for its generation and has not restarted since.
-    #[serde(default)]
     pub promoted: bool,
     /// After a clean shutdown of a primary, the position of its last checkpoint. Every commit that
     /// it acknowledged precedes this position.
@@ -149,7 +147,6 @@ pub struct Database {
     /// The process ID of the server.
     pub pid: Option<u32>,
     /// Group: how long the database has been starting or joining, as far as its agent knows, ms.
-    #[serde(default)]
     pub starting_ms: u64,
     /// The time since a database that is down last answered its agent, ms.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -335,23 +332,17 @@ pub struct Observation {
     /// The member's database does not and will not serve as primary of any lower generation.
     pub attests_below: Generation,
     /// The Raft voters, as far as the member knows.
-    #[serde(default)]
     pub voters: std::collections::BTreeSet<NodeId>,
     /// Voter: it grants no lease of a generation older than this.
-    #[serde(default)]
     pub promised: Generation,
     /// Voter: the longest remaining time of a lease of a generation before `promised`, ms.
-    #[serde(default)]
     pub old_grant_ms: u64,
     /// Voter: the remaining time of its grant to the current generation, ms.
-    #[serde(default)]
     pub grant_ms: u64,
     /// Primary: it has completed a checkpoint, so that its shutdown in a switchover is fast.
-    #[serde(default)]
     pub hand_over_ready: bool,
     /// The member's router, or a standalone router that it knows, is still opening connections to
     /// the switchover target.
-    #[serde(default)]
     pub warming: bool,
     /// The lease that the member holds.
     pub lease: Option<LeaseView>,

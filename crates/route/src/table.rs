@@ -28,7 +28,6 @@ pub struct Standby {
     pub lag_bytes: u64,
     /// The standby streams the history of this table's primary, so their positions are comparable.
     /// Read/write split uses only such standbys.
-    #[serde(default)]
     pub follows: bool,
 }
 
@@ -45,17 +44,12 @@ pub struct Limits {
     pub read_only_fallback: bool,
     /// Offer TLS to clients. The databases always support TLS, because replication is encrypted.
     /// Without this setting, a client's TLS request is answered with `N` (ADR 10).
-    #[serde(default)]
     pub client_tls: bool,
     /// Offer TLS to clients where the router can terminate it.
-    #[serde(default)]
     pub route_tls: bool,
     /// The databases use the administrator's certificate, which clients expect.
-    #[serde(default)]
     pub database_tls: bool,
-    /// The silence after which a network path is dead, in milliseconds. Members of release 0.2.0 and
-    /// earlier do not send it.
-    #[serde(default)]
+    /// The silence after which a network path is dead, in milliseconds.
     pub path_detect_ms: u64,
 }
 
@@ -96,23 +90,19 @@ pub struct Table {
     pub primary: Option<Target>,
     /// The primary of `generation` is known to have stopped, and is not merely unreachable.
     /// Read-write sessions of this generation are terminated.
-    #[serde(default)]
     pub primary_stopped: bool,
     /// The primary cannot currently be replaced, and its agent may be stopped. A router admits
     /// clients even if that agent does not respond.
-    #[serde(default)]
     pub held: bool,
     /// The primary is about to be demoted or restarted. No new session is routed to it. Sessions
     /// that can migrate begin no new transaction there, and leave when they are idle.
-    #[serde(default)]
     pub draining: bool,
     /// The switchover target, from the request until its promotion. Sessions that can migrate may
     /// log in there in advance, but no client is routed there.
     pub warm: Option<Target>,
     /// The databases form a group, which decides itself which members accept statements.
-    #[serde(default)]
     pub group: bool,
-    /// Of the members of the group, only the primary accepts writes. Older sources omit this.
+    /// Of the members of the group, only the primary accepts writes.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub one_writer: bool,
     /// The databases are the SQL nodes of an NDB Cluster.
@@ -121,16 +111,13 @@ pub struct Table {
     /// Read-write sessions of earlier generations are terminated. The source sets this as soon as
     /// the generation in the cluster state increases, because an older primary can no longer
     /// acknowledge commits.
-    #[serde(default)]
     pub cut_below: Generation,
     /// The routable standbys, excluding those with the tag `no_route`. The router also skips those
     /// that lag by more than `limits.max_lag_bytes`.
-    #[serde(default)]
     pub standbys: Vec<Standby>,
     /// Members that are known to be unavailable to read-only clients: failed, removed, or being
     /// rewound. Their read-only sessions are terminated. A member that is only absent from
     /// `standbys`, for example because it lags, keeps its sessions but gets no new ones.
-    #[serde(default)]
     pub lost: Vec<MemberId>,
     /// Standbys that are about to be restarted. Their sessions leave as those of a draining primary
     /// do.
@@ -149,19 +136,15 @@ pub struct Table {
     #[serde(skip)]
     pub own_zone: Option<String>,
     /// Why there is no primary, for the client's error message.
-    #[serde(default)]
     pub why_no_primary: String,
     /// The site epoch. A table of a later epoch replaces every table of an earlier one.
-    #[serde(default)]
     pub site_epoch: u64,
     /// The source belongs to a standby site, so `primary` is at the other site.
-    #[serde(default)]
     pub standby_site: bool,
     /// The data members of the other site, which a standalone router polls too.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub other_site: Vec<Target>,
     /// The policy's limits.
-    #[serde(default)]
     pub limits: Limits,
 }
 

@@ -25,7 +25,7 @@ pub(crate) struct Ask {
     /// The object's length before an append.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) at: Option<u64>,
-    /// The objects that a listing needs. A member of an older release lists all.
+    /// The objects that a listing needs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) recent: Option<super::Recent>,
     /// The secret of a machine that is no member.

@@ -28,7 +28,6 @@ pub struct Seed {
     /// The staging directory. It exists, and is empty.
     pub target: PathBuf,
     /// The number of threads that restore files.
-    #[serde(default)]
     pub threads: usize,
     pub moment: RecoveryTarget,
     /// The member's server runs on the same file system, and would abort if that filled up.
