@@ -119,13 +119,12 @@ pub(crate) fn server_gone() -> Failure {
 }
 
 /// The authentication error, in the server's wording.
-pub(crate) fn access_denied(user: &[u8], host: &str, with_password: bool) -> Failure {
+pub(crate) fn access_denied(user: &[u8], host: &str) -> Failure {
     let user = String::from_utf8_lossy(user);
-    let with = if with_password { "YES" } else { "NO" };
     Failure::new(
         code::ACCESS_DENIED,
         b"28000",
-        format!("Access denied for user '{user}'@'{host}' (using password: {with})"),
+        format!("Access denied for user '{user}'@'{host}' (using password: YES)"),
     )
 }
 

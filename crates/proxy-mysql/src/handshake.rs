@@ -195,7 +195,7 @@ pub(crate) async fn recover_secret(
         None => {
             let host =
                 origin.address.map_or("localhost".into(), |address| address.ip().to_string());
-            Err(SessionEnd::Failed(access_denied(&login.user, &host, true)))
+            Err(SessionEnd::Failed(access_denied(&login.user, &host)))
         }
     }
 }

@@ -83,7 +83,6 @@ pub struct PoolInfo {
     /// Wait time of the oldest waiting client, in microseconds (`maxwait`, `maxwait_us`).
     pub max_wait_us: u64,
     /// Server connection assignments (`total_server_assignment_count`).
-    #[serde(default)]
     pub assignments: u64,
     /// Transactions, including statements outside a block (`total_xact_count`).
     pub transactions: u64,
@@ -101,16 +100,12 @@ pub struct PoolInfo {
     pub wait_us: u64,
     /// Client statements that the router manages: named statements on shared connections, and
     /// statements that reached `prepare_threshold` (`total_client_parse_count`).
-    #[serde(default)]
     pub client_parses: u64,
     /// How often those statements were prepared on a server (`total_server_parse_count`).
-    #[serde(default)]
     pub server_parses: u64,
     /// How often parameters were bound to those statements (`total_bind_count`).
-    #[serde(default)]
     pub binds: u64,
     /// Transactions that standbys served (read/write split).
-    #[serde(default)]
     pub split_transactions: u64,
 }
 

@@ -73,7 +73,7 @@ impl World {
         let was_interrupted = |site| {
             upgrade(site)
                 .and_then(|it| it.failure.as_deref())
-                .is_some_and(sempre_model::legacy::stored::is_interrupted_upgrade)
+                .is_some_and(|failure| failure.contains("failover"))
         };
         major(0) != major(1) && (was_interrupted(0) || was_interrupted(1))
     }

@@ -137,7 +137,7 @@ pub async fn run(global: &GlobalOptions, how: &FailoverArgs) -> Result<(), Fail>
         account,
     };
     let measured =
-        wait::while_advancing(&client, STALL_LIMIT, None, measure(&client, &before, how, &target));
+        wait::while_advancing(&client, STALL_LIMIT, measure(&client, &before, how, &target));
     let report = tokio::select! {
         report = measured => report.unwrap_or_else(|| Err(wait::too_long("writes have not resumed"))),
         () = daemon::signalled() => Err(Fail::new("the drill has no result", "it was interrupted", "")),

@@ -128,10 +128,9 @@ pub fn too_long(what: impl Into<String>) -> Fail {
 pub async fn while_advancing<T>(
     client: &Client,
     limit: Duration,
-    progress: Option<&Progress>,
     work: impl Future<Output = T>,
 ) -> Option<T> {
-    while_tracking(client, Tracker::default(), limit, progress, work).await
+    while_tracking(client, Tracker::default(), limit, None, work).await
 }
 
 /// Like [`while_advancing`], but only the members of `tracker` count.

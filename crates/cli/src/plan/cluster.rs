@@ -98,7 +98,7 @@ async fn settle<T>(
     work: impl Future<Output = Result<T, Failure>>,
 ) -> Result<T, Failure> {
     let late = || Failure(format!("{goal} within {} s", SETTLE_TIMEOUT.as_secs()));
-    while_advancing(client, SETTLE_TIMEOUT, None, work).await.ok_or_else(late)?
+    while_advancing(client, SETTLE_TIMEOUT, work).await.ok_or_else(late)?
 }
 
 async fn until_site_is_writable(config: &Path, name: &str) -> Result<(), Failure> {

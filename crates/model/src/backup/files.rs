@@ -104,11 +104,6 @@ pub enum FilesChange {
 }
 
 impl FileSet {
-    /// Whether the set is the whole system.
-    pub fn is_system(&self) -> bool {
-        self.paths.iter().any(|path| path == Path::new("/"))
-    }
-
     fn check(&self, repository: &Repository) -> Result<(), Rejected> {
         if self.paths.is_empty() {
             return Err(refused("the file set has no paths"));

@@ -54,11 +54,6 @@ pub fn is_cancellation(error: &str) -> bool {
     error == BY_OPERATOR
 }
 
-/// Whether a change of primary has caused this failure of a major upgrade.
-pub fn is_interrupted_upgrade(failure: &str) -> bool {
-    failure.contains("failover")
-}
-
 /// Whether an alarm or a note of a backup says that it lacks the rows of durable tables.
 pub fn lacks_durable_rows(text: &str) -> bool {
     text.starts_with(ONLY_INNODB)
@@ -83,7 +78,6 @@ mod tests {
         assert_eq!(of("b is within max_lag_bytes"), Evidence::default());
         assert!(drill_needs_backup("the replay failed. A new base backup will be taken"));
         assert!(is_cancellation("an operator cancelled it"));
-        assert!(is_interrupted_upgrade("a failover or a restore interrupted it"));
         assert!(lacks_durable_rows("MySQL backs up only the rows of InnoDB tables, so it lacks"));
         assert!(ran_outside("its server ran outside sempre; what it wrote is saved in x"));
     }
