@@ -8,6 +8,7 @@ use crate::{
     installation::Installation,
     private::Private,
     server::{ADMIN, PASSWORD_FILE, own_dir},
+    server_settings::texts,
     settings::{self, CERTIFICATE, KEY_FILE, OPTIONAL_LOGIN, SET_NAME, Settings, TLS_MODE, pairs},
 };
 use anyhow::Result;
@@ -18,7 +19,7 @@ use sempre_engine::{
     member_settings::Parameters,
 };
 use sempre_member::{Config, Inherited, MemberDir, member_dir::write_json};
-use serde_json::{Value, json};
+use serde_json::json;
 use std::{fs, path::PathBuf};
 use tokio::process::Command;
 
@@ -46,11 +47,6 @@ fn stays_in_set(chosen: &Settings, is_copy: bool) -> bool {
 
 fn admits_all(chosen: &Settings) -> bool {
     chosen.get(OPTIONAL_LOGIN).is_some_and(|it| it == "true")
-}
-
-fn texts(settings: &Settings) -> Parameters {
-    let shown = |value: &Value| value.as_str().map_or_else(|| value.to_string(), str::to_owned);
-    settings.iter().map(|(name, value)| (name.clone(), shown(value))).collect()
 }
 
 /// Starts a stand-alone server on the member's data.

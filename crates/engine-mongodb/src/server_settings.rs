@@ -89,7 +89,7 @@ pub async fn plan(cluster: &NewCluster<'_>) -> Result<SettingsPlan> {
     })
 }
 
-fn texts(settings: &Settings) -> Parameters {
+pub(crate) fn texts(settings: &Settings) -> Parameters {
     let text = |value: &Value| value.as_str().map_or_else(|| value.to_string(), str::to_owned);
     settings.iter().map(|(name, value)| (name.clone(), text(value))).collect()
 }
