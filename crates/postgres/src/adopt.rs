@@ -31,7 +31,7 @@ const STOP_LIMIT: Duration = Duration::from_secs(300);
 /// The interval at which a stopping server is checked.
 const STOP_POLL: Duration = Duration::from_millis(20);
 /// The suffix of the copy that is kept of each file that adoption changes.
-pub(crate) const ORIGINAL: &str = ".before-sempre";
+pub(crate) const ORIGINAL: &str = "before-sempre";
 /// Keeps the server's and the database's settings from failing the statements of adoption.
 pub(crate) const SESSION_SETTINGS: &str =
     "SET default_transaction_read_only = off;\nSET statement_timeout = 0;\n";
@@ -174,7 +174,7 @@ impl Instance {
 
 /// Replaces a file, and keeps a copy of its original contents.
 fn replace(file: &Path, contents: &[u8]) -> Result<()> {
-    let copy = files::with_suffix(file, ORIGINAL);
+    let copy = file.with_added_extension(ORIGINAL);
     if let Ok(original) = fs::read(file)
         && !copy.exists()
     {

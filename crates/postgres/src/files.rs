@@ -11,13 +11,6 @@ use std::{
     sync::Mutex,
 };
 
-/// Appends a suffix to a path: `/a/b` + `.c` = `/a/b.c`.
-pub(crate) fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
-    let mut name = path.as_os_str().to_owned();
-    name.push(suffix);
-    PathBuf::from(name)
-}
-
 /// Makes the creations, renames and removals in a directory durable.
 pub(crate) fn sync_dir(dir: &Path) -> Result<()> {
     sempre_fs_util::sync(dir).map_err(Error::io("sync", dir))

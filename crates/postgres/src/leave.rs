@@ -82,7 +82,7 @@ impl Instance {
     ) -> Result<Standalone> {
         let base = read_parameters(config_file)?;
         let altered = read_parameters(&self.auto_conf())?;
-        let original = read_parameters(&files::with_suffix(&self.auto_conf(), ORIGINAL))?;
+        let original = read_parameters(&self.auto_conf().with_added_extension(ORIGINAL))?;
         let mut after = base.clone();
         after.extend(self.own_parameters().into_iter().filter(|(name, _)| !is_managed(name)));
         after.extend(original.clone().into_iter().filter(|(name, _)| RESTORED.contains(&&**name)));
@@ -143,7 +143,7 @@ impl Instance {
         }
         for slot in self.stored_slots()?.into_iter().filter(|slot| slot.is_managed) {
             // The server does not start with half a slot, but removes one that has this suffix.
-            let dropped = files::with_suffix(&slot.dir, ".tmp");
+            let dropped = slot.dir.with_added_extension("tmp");
             files::remove_tree(&dropped)?;
             fs::rename(&slot.dir, &dropped).map_err(Error::io("rename", &slot.dir))?;
             files::sync_parent(&dropped)?;

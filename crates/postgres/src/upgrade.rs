@@ -227,7 +227,7 @@ impl Upgrade {
         self.old.stop_unmanaged().await?;
         // `pg_upgrade` renames the control file before it links the first file.
         let control = self.data_dir().join("global/pg_control");
-        let disabled = files::with_suffix(&control, ".old");
+        let disabled = control.with_added_extension("old");
         if !control.exists() && disabled.exists() {
             fs::rename(&disabled, &control).map_err(Error::io("move", &disabled))?;
             files::sync_parent(&control)?;

@@ -9,8 +9,8 @@ use std::{fs, path::PathBuf};
 
 /// The free space that must remain for the database after saving.
 const SPARE_BYTES: u64 = 32 << 20;
-/// The suffix of a directory while it is written.
-const UNFINISHED: &str = ".unfinished";
+/// The extension of a directory while it is written.
+const UNFINISHED: &str = "unfinished";
 
 impl Instance {
     /// Copies the WAL from the fork point `from` to `end` (see [`Instance::end_of_wal`]) into
@@ -51,7 +51,7 @@ impl Instance {
         for path in saved.map(|entry| entry.path()) {
             let name = path.file_name().unwrap_or_default().to_string_lossy();
             let note = || fs::read_to_string(path.join("README.txt")).unwrap_or_default();
-            if name.ends_with(UNFINISHED) {
+            if name.ends_with(&format!(".{UNFINISHED}")) {
                 files::remove_tree(&path)?;
             } else if name.ends_with(&suffix) && note().contains(&format!("\nto: {to}\n")) {
                 // A rejoin that fails later is repeated.
@@ -86,7 +86,7 @@ impl Instance {
         }
         let stamp = jiff::Timestamp::now().strftime("%Y%m%dT%H%M%SZ").to_string();
         let target = self.layout.salvage_dir.join(stamp + &suffix);
-        let work = files::with_suffix(&target, UNFINISHED);
+        let work = target.with_added_extension(UNFINISHED);
         files::private_dir(&work)?;
         for name in segments.iter().chain(&histories) {
             let copy = work.join(name);

@@ -17,7 +17,7 @@ use std::{
 /// The file in a restored data directory that keeps the server from reaching other systems.
 pub const ISOLATION_FILE: &str = "sempre-isolation.conf";
 /// The suffix of the backup's own configuration files in a restored data directory.
-const ORIGINAL: &str = ".from-backup";
+const ORIGINAL: &str = "from-backup";
 /// Parameters that name a path or a group of the original machine.
 const ONE_MACHINE: [&str; 4] =
     ["external_pid_file", "log_directory", "stats_temp_directory", "unix_socket_group"];
@@ -102,7 +102,7 @@ impl SavedConfiguration {
     /// have been narrower than the file there, so only local users are admitted, by their own name.
     /// Call [`Self::set_originals_aside`] first.
     pub fn of_originals(data_dir: &Path) -> Self {
-        let original = |name: &str| files::with_suffix(&data_dir.join(name), ORIGINAL);
+        let original = |name: &str| data_dir.join(name).with_added_extension(ORIGINAL);
         let paths = ["postgresql.conf", "postgresql.auto.conf"].map(original);
         // An included file may be missing on this machine.
         let without_includes = |_| {
@@ -156,7 +156,7 @@ impl SavedConfiguration {
         for name in ["postgresql.conf", "postgresql.auto.conf", "pg_hba.conf", "pg_ident.conf"] {
             let file = data_dir.join(name);
             if file.symlink_metadata().is_ok() {
-                let renamed = fs::rename(&file, files::with_suffix(&file, ORIGINAL));
+                let renamed = fs::rename(&file, file.with_added_extension(ORIGINAL));
                 renamed.map_err(Error::io("rename", &file))?;
             }
         }

@@ -146,7 +146,7 @@ impl Instance {
     /// Signals the server to reload its configuration, if it is running.
     pub(crate) fn signal_reload(&self) {
         // Only a server with sempre's configuration holds the private socket.
-        let lock = std::fs::read_to_string(crate::files::with_suffix(&self.socket(), ".lock"));
+        let lock = std::fs::read_to_string(self.socket().with_added_extension("lock"));
         let holder = lock.ok().and_then(|text| text.lines().next()?.parse().ok());
         let own = self.running_pid().filter(|pid| Some(*pid) == holder);
         if let Some(pid) = own.and_then(|pid| i32::try_from(pid).ok()) {
