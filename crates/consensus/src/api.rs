@@ -94,9 +94,9 @@ pub trait Consensus: Send + Sync {
     /// Applies a command and returns the state directly after it.
     ///
     /// A follower forwards the command to the leader, and its own [`Consensus::record`] follows
-    /// shortly after. The call waits about three seconds in total for a leader and for the outcome.
-    /// While the outcome is unknown, the command is resent to the current leader. It is applied
-    /// only once.
+    /// shortly after. The call waits for a leader and for the outcome for three times
+    /// `election_max_ms` in total, but for 3 to 75 s. While the outcome is unknown, the command is
+    /// resent to the current leader. It is applied only once.
     async fn propose(&self, command: Command) -> Result<Arc<ClusterState>, ProposeError>;
 
     /// A state that includes every change that was acknowledged before this call.

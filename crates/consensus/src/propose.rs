@@ -14,8 +14,12 @@ use sempre_model::{ClusterState, Command, NodeId};
 use std::{sync::Arc, time::Duration};
 use tokio::time::{Instant, timeout_at};
 
-/// The timeout of a proposal or a read. It is somewhat longer than an election.
-pub(crate) const PROPOSE_WITHIN: Duration = Duration::from_secs(3);
+/// A proposal or a read waits for this many election timeouts, because a vote can be split.
+const ELECTIONS: u32 = 3;
+/// A short election timeout does not make a disk or a network faster.
+const WAIT_MIN: Duration = Duration::from_secs(3);
+/// The wait covers the longest election timeout, and ends before a REST request times out.
+const WAIT_MAX: Duration = Duration::from_secs(75);
 
 /// The delay between attempts. An election takes hundreds of ms, so a shorter one would not help.
 const PAUSE: Duration = Duration::from_millis(25);
@@ -27,8 +31,8 @@ const PROPOSE_TRY: Duration = Duration::from_millis(1_000);
 /// A read is always safe to retry, so its attempts time out sooner.
 const READ_TRY: Duration = Duration::from_millis(700);
 
-fn no_leader() -> ProposeError {
-    ProposeError::NoLeader { waited_ms: PROPOSE_WITHIN.as_millis() as u64 }
+fn no_leader(waited: Duration) -> ProposeError {
+    ProposeError::NoLeader { waited_ms: waited.as_millis() as u64 }
 }
 
 /// The error for an unknown outcome, if `doubt` gives a reason.
@@ -41,10 +45,21 @@ fn left(deadline: Instant) -> Duration {
 }
 
 impl RaftConsensus {
-    /// Waits for a leader.
-    async fn await_leader(&self, deadline: Instant) -> Result<NodeId, ProposeError> {
+    /// The timeout of a proposal or a read.
+    fn wait_limit(&self) -> Duration {
+        let election = Duration::from_millis(self.record.borrow().policy.election_max_ms);
+        election.saturating_mul(ELECTIONS).clamp(WAIT_MIN, WAIT_MAX)
+    }
+
+    /// Waits for a leader. `deadline` is `limit` after the start of the call.
+    async fn await_leader(
+        &self,
+        deadline: Instant,
+        limit: Duration,
+    ) -> Result<NodeId, ProposeError> {
         loop {
-            let current = self.running.current_before(deadline).await.ok_or_else(no_leader)?;
+            let current =
+                self.running.current_before(deadline).await.ok_or_else(|| no_leader(limit))?;
             let mut metrics = current.raft.metrics();
             let known = timeout_at(
                 deadline,
@@ -55,10 +70,10 @@ impl RaftConsensus {
                 Ok(Ok(metrics)) => match (&metrics.running_state, metrics.current_leader) {
                     (Err(error), _) => error.to_string(),
                     (Ok(()), Some(leader)) => return Ok(leader),
-                    (Ok(()), None) => return Err(no_leader()),
+                    (Ok(()), None) => return Err(no_leader(limit)),
                 },
                 Ok(Err(_)) => "Raft was shut down".into(),
-                Err(_) => return Err(no_leader()),
+                Err(_) => return Err(no_leader(limit)),
             };
             if !self.running.replaced(&current) {
                 return Err(ProposeError::Fault { what: fault });
@@ -72,12 +87,13 @@ impl RaftConsensus {
     ) -> Result<Arc<ClusterState>, ProposeError> {
         // The level never falls, so a stale copy of the state errs on the safe side.
         crate::Consensus::record(self).borrow().check_feature_level(&command.change)?;
-        let deadline = Instant::now() + PROPOSE_WITHIN;
+        let limit = self.wait_limit();
+        let deadline = Instant::now() + limit;
         let id: RequestId = once::draw();
         // Set when an earlier copy may still be applied, with the reason.
         let mut doubt = None;
         loop {
-            let leader = match self.await_leader(deadline).await {
+            let leader = match self.await_leader(deadline, limit).await {
                 Ok(leader) => leader,
                 Err(error) => return Err(open_outcome(doubt).unwrap_or(error)),
             };
@@ -96,7 +112,7 @@ impl RaftConsensus {
                 Submitted::NotLeader => {}
             }
             if left(deadline).is_zero() {
-                return Err(open_outcome(doubt).unwrap_or_else(no_leader));
+                return Err(open_outcome(doubt).unwrap_or_else(|| no_leader(limit)));
             }
             pause(PAUSE, deadline).await;
         }
@@ -128,9 +144,10 @@ impl RaftConsensus {
     }
 
     pub(crate) async fn read_anywhere(&self) -> Result<Arc<ClusterState>, ProposeError> {
-        let deadline = Instant::now() + PROPOSE_WITHIN;
+        let limit = self.wait_limit();
+        let deadline = Instant::now() + limit;
         loop {
-            let leader = self.await_leader(deadline).await?;
+            let leader = self.await_leader(deadline, limit).await?;
             let until = deadline.min(Instant::now() + READ_TRY);
             let checked = match leader == self.node {
                 true => self.confirm_leadership(until).await,
@@ -154,7 +171,7 @@ impl RaftConsensus {
                 ReadCheck::Unconfirmed => {}
             }
             if left(deadline).is_zero() {
-                return Err(no_leader());
+                return Err(no_leader(limit));
             }
             pause(PAUSE, deadline).await;
         }

@@ -6,8 +6,8 @@ use sempre_model::{Command, Generation, command::Change};
 use std::{collections::BTreeMap, time::Duration};
 use tokio::time::timeout;
 
-/// Longer than the documented timeout of any call (about three seconds).
-const TIMEOUT: Duration = Duration::from_secs(6);
+/// Longer than the documented timeout of any call, which is three election timeouts of up to 4 s.
+const TIMEOUT: Duration = Duration::from_secs(15);
 
 /// The maximum number of commands in a run. Each stays in the cluster state.
 const COMMANDS_MAX: u64 = 600;

@@ -486,7 +486,10 @@ async fn election_timeouts_follow_the_policy_at_open_and_on_change() {
     record(&rest[0], "catches up", |r| r.version == newest).await;
     let stopped = Instant::now();
     cluster.stop(old).await;
-    leader(&rest).await;
+    // A proposal and a read outlast an election that takes longer than their shortest wait.
+    let (proposed, read) = tokio::join!(rest[0].propose(set("after", 1)), rest[1].read_barrier());
+    assert_eq!(get(&proposed.unwrap(), "after"), Some(1));
+    assert!(read.unwrap().version >= newest);
     let waited = stopped.elapsed();
     assert!(waited > Duration::from_millis(2_500), "a new leader after {waited:?}");
     cluster.stop_all(rest).await;

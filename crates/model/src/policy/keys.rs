@@ -181,7 +181,8 @@ keys! {
         "The minimum Raft election timeout. At least two heartbeat intervals. A change takes effect immediately, without an election."
     election_max_ms: u64 = 1_000, Milliseconds, level 1, Admin, LEASE,
         "The maximum Raft election timeout. More than `election_min_ms`, and at most 1 minute. It \
-         bounds the time in which the cluster state cannot change after the Raft leader is lost."
+         bounds the time in which the cluster state cannot change after the Raft leader is lost. \
+         A command waits three times as long for a leader, but at least 3 s and at most 75 s."
     hang_ms: u64 = 2_000, Milliseconds, level 1, Operator, DETECTION,
         "A database that does not respond to a liveness query for this long is considered hung, \
          and a hung primary is replaced. At least 500 ms."

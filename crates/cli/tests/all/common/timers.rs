@@ -17,7 +17,6 @@ pub const PATIENT: [&str; 8] = [
     // Each loss of the primary's machine takes this long.
     "lease_ttl_ms=8000",
     "hang_ms=20000",
-    // A command waits only 3 s for a Raft leader.
     "election_min_ms=1000",
     "election_max_ms=1500",
 ];
