@@ -21,7 +21,8 @@ use tokio::time::{Instant, sleep, timeout};
 
 /// The peer call that tells a member to leave the Raft leadership to the caller.
 pub const RETIRE: &str = "removal/retire";
-/// The wait for a scrub of the remaining copy. The client's timeout must not pass meanwhile.
+/// The wait for a scrub of the remaining copy. The client's timeout must not pass meanwhile, so the
+/// command waits for a longer scrub by itself.
 const SCRUB_TIMEOUT: Duration = Duration::from_secs(10);
 const SCRUB_POLL: Duration = Duration::from_millis(50);
 const LAST_COPY: &str = "Repeat the command when the scrub or the repair has ended, or use --force. A removal leaves \

@@ -4,7 +4,7 @@
 use crate::{
     arguments::{Task, WebhookTask, parse_time},
     cluster::{
-        archive, change,
+        archive, change, removal,
         wait::{Limit, Outcome, Request, Wait, too_long},
     },
     connect::GlobalOptions,
@@ -100,7 +100,8 @@ pub async fn run(global: &GlobalOptions, task: Task) -> Result<(), Fail> {
                 effects.iter().for_each(|effect| eprintln!("warning: {effect}"));
             }
             terminal::confirm(yes, &format!("Remove {member} from the cluster?"))?;
-            simple(global, &client, Action::Remove { member, force }).await
+            say(global, &removal::remove(&client, &member, force).await?);
+            Ok(())
         }
         // `main` dispatches the other commands.
         _ => Ok(()),

@@ -9,6 +9,7 @@ pub mod config;
 pub mod failover_drill;
 pub mod operations;
 mod protection;
+pub mod removal;
 pub mod rolling;
 pub mod rotate;
 pub mod scrub;

@@ -4,6 +4,7 @@ use super::{LAST_COMMITS, refused};
 use crate::{
     cluster::{
         config::ServerSettings,
+        removal,
         wait::{self, Limit, Poll, Wait},
     },
     connect::{self, GlobalOptions},
@@ -11,7 +12,7 @@ use crate::{
 };
 use sempre_agent::setup::was_removed;
 use sempre_api::{
-    Action, Client, Status,
+    Client, Status,
     access::secrets::MASK,
     status::{ClusterPhase, MemberState},
 };
@@ -162,25 +163,6 @@ pub async fn wait_for_archives(global: &GlobalOptions) -> Result<(), Fail> {
     })
 }
 
-/// Waits for the scrub that a removal has started on the last other copy. False if none is running.
-async fn wait_for_scrub(client: &Client, leaving: &MemberId) -> Result<bool, Fail> {
-    let mut progress = None;
-    let check = async |status: Status| {
-        let mut others = status
-            .members
-            .iter()
-            .filter(|it| it.name != *leaving && it.state != MemberState::Silent);
-        if !others.any(|it| it.integrity.as_ref().is_some_and(|it| it.running.is_some())) {
-            return Ok(Some(()));
-        }
-        progress
-            .get_or_insert_with(|| Progress::start("waiting for a scrub of the remaining copy"));
-        Ok(None)
-    };
-    Wait::new(client, Limit::Silence(wait::SILENCE_TIMEOUT)).until_status(0, check).await?;
-    Ok(progress.is_some())
-}
-
 /// Removes this member from the cluster, and waits until it has stopped by itself.
 pub async fn remove_member(config: &Config) -> Result<(), Fail> {
     let (name, dir) = (&config.name, MemberDir::new(config));
@@ -200,12 +182,7 @@ pub async fn remove_member(config: &Config) -> Result<(), Fail> {
     }
     let client = connect::client_of(&asked)?;
     if status.members.iter().any(|it| it.name == *name) {
-        let remove = Action::Remove { member: name.clone(), force: false };
-        let mut result = client.act(&remove).await;
-        if result.is_err() && wait_for_scrub(&client, name).await? {
-            result = client.act(&remove).await;
-        }
-        eprintln!("{}", result?.message);
+        eprintln!("{}", removal::remove(&client, name, false).await?.message);
     }
     let has_stopped = async || Ok(Poll::from(was_removed(&dir).then_some(())));
     let done = Wait::new(&client, Limit::Total(WAIT_LIMIT)).until(has_stopped).await?;

@@ -1,6 +1,9 @@
 //! `sempre scrub`, and what a member remembers of damage and of its scrub.
 
-use crate::common::cluster::{Cluster, data};
+use crate::common::{
+    Background,
+    cluster::{Cluster, data, witness},
+};
 use sempre_model::Condition;
 use serde_json::Value;
 use std::{fs, os::unix::fs::FileExt, process::Stdio};
@@ -80,6 +83,30 @@ fn scrub_resumes_after_the_agent_is_killed() {
     cluster.ok(&["config", "set", "scrub_max_bytes_per_s=0"]);
     let output = waiting.wait_with_output().unwrap();
     assert!(output.status.success(), "{output:?}");
+}
+
+#[test]
+fn removal_waits_for_a_long_scrub_of_the_only_other_copy() {
+    let cluster = Cluster::start(vec![data("m1"), data("m2"), witness("w1")], &[]);
+    cluster.ok(&["config", "set", "scrub_max_bytes_per_s=128kB"]);
+    let command = || cluster.member("m1").command();
+    let _scrub = Background(command().args(["scrub", "m1"]).spawn().unwrap());
+    cluster.until_field("/members/0/integrity/running/run", 1);
+
+    let log = cluster.folder.path().join("remove.log");
+    let messages = fs::File::create(&log).unwrap();
+    let removal = command().args(["remove", "m2", "--yes"]).stderr(messages).spawn();
+    let mut removal = Background(removal.unwrap());
+    let said = || fs::read_to_string(&log).unwrap();
+    cluster.until("the command waits", |_| {
+        assert!(removal.0.try_wait().unwrap().is_none(), "{}", said());
+        said().contains("waiting for the scrub of m1").then_some(())
+    });
+    assert_eq!(cluster.status().unwrap()["members"][1]["name"], "m2");
+
+    cluster.ok(&["config", "set", "scrub_max_bytes_per_s=0"]);
+    assert!(removal.0.wait().unwrap().success(), "{}", said());
+    assert_eq!(cluster.status().unwrap()["members"][1]["name"], "w1");
 }
 
 #[test]
