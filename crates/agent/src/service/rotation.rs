@@ -47,6 +47,11 @@ impl Service {
             }
             None => {
                 let next = self.new_secrets(&record, request.secrets)?;
+                // The other operation may have stopped a database, which is then not the cause.
+                if let Some(why) = record.conflicting_operation(Kind::Rotation) {
+                    let why = format!("no rotation can begin while {why}; see `sempre operations`");
+                    return Err(codes::REFUSED.error(UNCHANGED, why));
+                }
                 self.with_fresh_state(check_members).await?;
                 RotationChange::Begin { next, held: request.prepare }
             }

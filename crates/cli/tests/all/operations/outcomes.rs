@@ -48,11 +48,7 @@ mod smoke {
 fn rolling_restart_refuses_a_rotation_and_stops_when_it_is_cancelled() {
     let cluster = Cluster::start(vec![data("m1"), data("m2"), data("m3")], &[]);
     let (child, pid) = suspended_rolling_restart(&cluster);
-    cluster.until("the rotation is refused for the rolling restart", |cluster| {
-        let (code, _, error) = cluster.at("m1", &["rotate", "token", "--yes"]);
-        assert_ne!(code, 0);
-        error.contains("a rolling restart is in progress").then_some(())
-    });
+    cluster.refused(&["rotate", "token", "--yes"], "a rolling restart is in progress");
     cluster.ok(&["operations", "--cancel", &id(&cluster, "rolling_restart"), "--yes"]);
     signal(pid, Signal::SIGCONT);
     let (code, _, error) = crate::common::told(child.wait_with_output().unwrap());
