@@ -4,6 +4,7 @@ use crate::servers::{ADMIN, Server, temp_dir, until};
 use nix::sys::signal::Signal;
 use sempre_model::{Generation, Lsn};
 use sempre_mysql::{GroupSettings, GroupWatch, Instance, Peer, Session};
+use sempre_test_support::poll::PATIENCE;
 use std::{
     fs::{self, File},
     path::Path,
@@ -68,16 +69,18 @@ async fn suspect_timeout_is_shortened_and_restored() {
     let root = temp_dir();
     let (server, mut session) = first_of_group(root.path()).await;
     let mut other = server.session().await;
-    until("the suspect timeout is shorter", async || {
-        let look = async {
-            tokio::time::sleep(Duration::from_millis(100)).await;
-            has_suspect_timeout(&mut session, "PT0.3S").await
-        };
-        let (told, sooner) = tokio::join!(other.shorten_suspect_timeout(), look);
-        told.unwrap();
-        sooner
-    })
-    .await;
+    // The server itself watches the timeout, from before the change on.
+    let watch = "BEGIN NOT ATOMIC DO GET_LOCK('watching', 0); \
+        WHILE @@wsrep_provider_options NOT LIKE '%evs.suspect_timeout = PT0.3S;%' DO DO SLEEP(0.005); END WHILE; END";
+    let shorten = async {
+        until("the server watches", async || {
+            other.query("SELECT IS_FREE_LOCK('watching')").await.unwrap().value() == "0"
+        })
+        .await;
+        other.shorten_suspect_timeout().await.unwrap();
+    };
+    let (seen, ()) = tokio::join!(tokio::time::timeout(PATIENCE, session.run([watch])), shorten);
+    seen.expect("the timeout was never shorter").unwrap();
     assert!(has_suspect_timeout(&mut session, "PT0.5S").await, "the server restores the timeout");
 }
 

@@ -38,13 +38,14 @@ fn zones_are_the_sites_of_a_replica_set() {
     rig::until_on(&cluster, "m2", rows, written.clone());
 
     cluster.kill_members(&["m1", "m3"]);
-    cluster.until("the loss is shown", |cluster| {
-        let shown = cluster.ok_at("m2", &["site", "status"]);
-        let (_, _, advice) = cluster.at("m2", &["site", "failover", "--yes"]);
-        (shown.contains("East: primary site, UNREACHABLE")
-            && advice.contains("`sempre recover` on m2"))
-        .then_some(())
+    cluster.until("the loss is known", |cluster| {
+        let site = cluster.site(&["status"]);
+        let is_lost = site["other"]["reachable"] == false && site["other"]["writable"] == false;
+        (is_lost && site["leader"] == "m2").then_some(())
     });
+    let shown = cluster.ok_at("m2", &["site", "status"]);
+    assert!(shown.contains("East: primary site, UNREACHABLE"), "{shown}");
+    cluster.fails("m2", &["site", "failover", "--yes"], "`sempre recover` on m2");
     cluster.stop("m2");
     cluster.ok_at("m2", &["recover", "--yes"]);
     cluster.run("m2");

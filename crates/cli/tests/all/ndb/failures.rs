@@ -88,19 +88,14 @@ fn outdated_copy_starts_only_when_an_operator_accepts_the_loss() {
     cluster.kill_members(&["a"]);
     cluster.run("b");
     cluster.until_silent("a");
-    cluster.until_condition(Condition::NdbNodeGroupDown, "the newest commits may be only on a");
-    cluster.until("the witness is heard", |it| {
-        it.at("b", &["failover", "--to", "b", "--yes"])
-            .2
-            .contains("--allow-data-loss")
-            .then_some(())
-    });
+    rig::until_outage(&cluster, Condition::NdbNodeGroupDown, "the newest commits may be only on a");
     // A request is refused if the cluster state changes at the same moment.
     cluster.until("the second outage is stored", |it| {
         let says =
             |event: &&serde_json::Value| event["text"].to_string().contains("nodes have stopped");
         (it.events().iter().filter(says).count() >= 2).then_some(())
     });
+    cluster.fails("b", &["failover", "--to", "b", "--yes"], "--allow-data-loss");
     cluster.fails("b", &["reinit", "b", "--yes"], "would have no copy");
     cluster.ok(&["failover", "--to", "b", "--allow-data-loss", "--yes"]);
     cluster.primary_is("b");

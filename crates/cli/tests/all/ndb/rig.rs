@@ -1,11 +1,15 @@
 //! Test fixture: an NDB Cluster of the data members `a` and `b` and the witness `w`.
 
 use crate::{
-    common::cluster::{Cluster, Spec, data},
+    common::{
+        cluster::{Cluster, Spec, data},
+        conditions::warning,
+    },
     mariadb::rig::{APPLICATION, USER, Writer, administer, mysql},
 };
 use nix::unistd::Pid;
 use sempre_model::Condition;
+use serde_json::Value;
 
 pub const INIT: [&str; 5] = ["init", "--engine", "mysql", "--topology", "ndb"];
 
@@ -107,4 +111,14 @@ pub fn has_trigger(cluster: &Cluster, member: &str) {
         ),
         "8\n"
     );
+}
+
+/// Waits for the warning about an outage, and for the management node, without which no failover is
+/// considered. Returns the status.
+pub fn until_outage(cluster: &Cluster, condition: Condition, words: &str) -> Value {
+    cluster.until_status(&format!("{} is shown, and the witness works", condition.id()), |status| {
+        warning(status, condition, words).is_some()
+            && warning(status, Condition::NdbArbitratorDown, "").is_none()
+            && status["raft"]["quorum"] == true
+    })
 }

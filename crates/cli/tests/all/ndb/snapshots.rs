@@ -29,13 +29,9 @@ fn without_power(cluster: &mut Cluster, action: impl Fn(&Cluster, &str)) {
 
 /// Waits until the status and a failover say that the data went backwards.
 fn until_refused(cluster: &Cluster) {
-    cluster.until_condition(Condition::DataWentBack, "SEMPRE-0115");
-    assert_eq!(cluster.status().unwrap()["writable"], false);
-    cluster.until("the failover names the checkpoint", |it| {
-        let (code, _, error) = it.at("a", &["failover", "--to", "a", "--yes"]);
-        assert_ne!(code, 0);
-        error.contains("global checkpoint").then_some(())
-    });
+    let status = rig::until_outage(cluster, Condition::DataWentBack, "SEMPRE-0115");
+    assert_eq!(status["writable"], false);
+    cluster.fails("a", &["failover", "--to", "a", "--yes"], "global checkpoint");
 }
 
 fn sum(cluster: &Cluster) -> String {

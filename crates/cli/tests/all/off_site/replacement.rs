@@ -2,6 +2,7 @@
 
 use super::{ADD_COPY, COPY, Machine};
 use crate::common::has_no_warnings;
+use sempre_backup_jobs::{RepositoryLocation, machine::Settings};
 use sempre_model::Condition;
 
 /// Stops a machine, and removes its member directory.
@@ -32,14 +33,18 @@ fn key_of_a_served_directory_restores_without_its_member() {
 fn replacement_continues_the_sets_schedules_and_retention_also_from_a_copy() {
     let mut old = Machine::protected("");
     old.sh(&format!(
-        "{ADD_COPY}; sempre config set backup_schedule='0 3 1 1 *' backup_keep_daily=14
-        sempre backup retention files:set last=9; sempre --json backup key >main.key"
+        "{ADD_COPY}; sempre backup retention files:set last=9; sempre --json backup key >main.key
+        sempre config set backup_schedule='0 3 1 1 *' backup_keep_daily=14"
     ));
-    // The agent stores the settings by itself, so a copy has them once it has a later snapshot.
-    old.cluster.until("the copy has the settings", |_| {
-        let script = format!("sleep 1; sempre backup run; {COPY}; test -d b/machine/settings");
-        old.command(&script).output().unwrap().status.success().then_some(())
+    // The agent stores the settings by itself, and a copy gets them with the backups.
+    let location: RepositoryLocation = serde_json::from_value(old.json("backup key")).unwrap();
+    let runtime = tokio::runtime::Runtime::new().unwrap();
+    let repository = runtime.block_on(location.open()).unwrap();
+    old.cluster.until("the repository has the last change of the settings", |_| {
+        let stored = serde_json::to_value(runtime.block_on(Settings::read(&repository)).ok()??);
+        (stored.unwrap()["policy"]["backup_keep_daily"] == 14).then_some(())
     });
+    old.sh(&format!("sempre backup run; {COPY}; test -d b/machine/settings"));
     let policy = old.json("config show")["policy"].take();
     lose(&mut old);
     for key in ["main.key", "off.key"] {

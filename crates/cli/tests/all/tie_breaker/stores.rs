@@ -63,9 +63,17 @@ fn copy_of_a_directory_on_one_member_is_noticed() {
     cluster.member_mut("b").spec.binary = Some(wrapper);
     cluster.run("a");
     cluster.run("b");
-    cluster.until("the test fails", |cluster| {
-        cluster.at("a", &["tie-breaker", "check"]).2.contains("different copies").then_some(())
-    });
+    // A member compares its store only with one that it hears.
+    let is_heard =
+        |member: &serde_json::Value| member["state"] != "silent" && member["state"] != "never_seen";
+    for member in ["a", "b"] {
+        cluster.until("the members hear each other", |cluster| {
+            let status = cluster.status_at(member).filter(|it| it["answered_by"] == member)?;
+            let hears_all = status["members"].as_array()?.iter().all(is_heard);
+            (hears_all && status["raft"]["quorum"] == true).then_some(())
+        });
+    }
+    cluster.fails("a", &["tie-breaker", "check"], "different copies");
     cluster.until_warning("different copies");
     cluster.refused(&SET, "the members have different stores");
     // At least one member can no longer claim, even after a restart.

@@ -7,6 +7,7 @@ use nix::{
     sys::signal::{Signal, kill},
     unistd::Pid,
 };
+use serde_json::Value;
 use std::{
     fs,
     path::{Path, PathBuf},
@@ -114,6 +115,15 @@ impl Container {
         let (code, out, err) = self.sh(script);
         assert_eq!(code, 0, "{script}: {out}{err}");
         out.trim().to_owned()
+    }
+
+    /// A join token from the container's member, once that can change the cluster state.
+    pub fn token(&self) -> String {
+        until("the member serves with a quorum", || {
+            let status: Value = serde_json::from_str(&self.sh("sempre --json status").1).ok()?;
+            (status["writable"] == true && status["raft"]["quorum"] == true).then_some(())
+        });
+        self.ok("sempre token")
     }
 
     /// With `--keep-unit`, systemd-nspawn exits at a reboot and leaves the start to its caller.

@@ -42,9 +42,7 @@ fn package_is_installed_upgraded_rebooted_and_removed() {
     assert!(doctor(&container).has("services", "ok", "").problems().is_empty());
     container.ok("sempre init; systemctl enable --now sempre sempre-router");
     for name in ["m1", "m2"] {
-        let token =
-            until("a token is made", || Some(container.sh("sempre token")).filter(|t| t.0 == 0));
-        cluster.ok_at(name, &["join", token.1.trim()]);
+        cluster.ok_at(name, &["join", &container.token()]);
         cluster.run(name);
     }
     cluster.until_healthy();

@@ -50,9 +50,7 @@ fn install_release(program: Program, cluster: &Cluster) -> Vec<Container> {
         patient_options(&[]).join(" ")
     ));
     for machine in &machines[1..] {
-        let token =
-            until("a token is made", || Some(first.sh("sempre token")).filter(|it| it.0 == 0));
-        machine.ok(&format!("sempre join {}; systemctl enable --now sempre", token.1.trim()));
+        machine.ok(&format!("sempre join {}; systemctl enable --now sempre", first.token()));
     }
     until_streaming(first, machines.len() - 1);
     first.ok(
