@@ -49,7 +49,8 @@ impl Service {
                 let next = self.new_secrets(&record, request.secrets)?;
                 // The other operation may have stopped a database, which is then not the cause.
                 if let Some(why) = record.conflicting_operation(Kind::Rotation) {
-                    let why = format!("no rotation can begin while {why}; see `sempre operations`");
+                    let kind = Kind::Rotation.name();
+                    let why = format!("no {kind} can begin while {why}; see `sempre operations`");
                     return Err(codes::REFUSED.error(UNCHANGED, why));
                 }
                 self.with_fresh_state(check_members).await?;

@@ -48,14 +48,14 @@ async fn wait_for_scrub(client: &Client, leaving: &MemberId) -> Result<(), Fail>
     let poll = async || {
         let members = client.status().await.map(|status| status.members).unwrap_or_default();
         let heard = members.iter().find(|it| it.name == name && it.state != MemberState::Silent);
-        Ok(match heard.map(decisive_scrub) {
-            None => Poll::Unanswered,
-            Some(Some(running)) if running.run == run => {
-                progress.note(format!("{title}: {}", sempre_api::scrub::progress(&running)));
-                Poll::Pending
-            }
-            Some(_) => Poll::Ready(()),
-        })
+        let Some(member) = heard else { return Ok(Poll::Unanswered) };
+        let completed = member.integrity.as_ref().and_then(|it| it.completed);
+        let has_ended = completed.is_some_and(|it| it.run >= run);
+        let Some(running) = decisive_scrub(member).filter(|_| !has_ended) else {
+            return Ok(Poll::Ready(()));
+        };
+        progress.note(format!("{title}: {}", sempre_api::scrub::progress(&running)));
+        Ok(Poll::Pending)
     };
     let wait = Wait::new(client, Limit::Silence(SILENCE_TIMEOUT)).every(POLL_INTERVAL);
     wait.until(poll).await.map(drop)
