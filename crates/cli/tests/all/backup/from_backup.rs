@@ -4,16 +4,10 @@ use super::archive::worker;
 use crate::common::{
     Background,
     cluster::{Cluster, data, query, signal, witness},
+    held::{Held, files},
 };
-use nix::{
-    sys::{signal::Signal, stat::Mode},
-    unistd::mkfifo,
-};
-use std::{
-    fs,
-    os::unix::fs::PermissionsExt,
-    path::{Path, PathBuf},
-};
+use nix::sys::signal::Signal;
+use std::fs;
 
 /// The number of clones that this member's server has served.
 fn copies(cluster: &Cluster, name: &str) -> usize {
@@ -27,41 +21,6 @@ fn told(cluster: &Cluster, name: &str) -> Vec<String> {
     let events = cluster.events();
     let texts = events.iter().filter_map(|event| event["text"].as_str());
     texts.filter(|t| t.starts_with(&got) || t.starts_with(&not)).map(String::from).collect()
-}
-
-/// The files below a directory, sorted by name.
-fn files(folder: &Path) -> Vec<PathBuf> {
-    let mut found = Vec::new();
-    for entry in fs::read_dir(folder).unwrap().flatten() {
-        match entry.path().is_dir() {
-            true => found.extend(files(&entry.path())),
-            false => found.push(entry.path()),
-        }
-    }
-    found.sort();
-    found
-}
-
-/// Blocks the readers of an object. Dropping it restores the object for later readers.
-struct Held {
-    object: PathBuf,
-    away: PathBuf,
-}
-
-impl Held {
-    fn new(object: PathBuf) -> Self {
-        let away = object.with_extension("away");
-        fs::rename(&object, &away).unwrap();
-        mkfifo(&object, Mode::from_bits_truncate(0o666)).unwrap();
-        fs::set_permissions(&object, fs::Permissions::from_mode(0o666)).unwrap();
-        Self { object, away }
-    }
-}
-
-impl Drop for Held {
-    fn drop(&mut self) {
-        let _ = fs::rename(&self.away, &self.object);
-    }
 }
 
 /// Seeding is killed while it fetches files and while it replays WAL, and so is the agent.

@@ -7,6 +7,7 @@ pub mod conditions;
 pub mod demo;
 pub mod doctor;
 pub mod firewall;
+pub mod held;
 pub mod plain_server;
 pub mod preload;
 pub mod rotation;

@@ -59,6 +59,9 @@ fn stalled_clone_does_not_block_the_donors_clients_and_continues() {
 fn long_state_transfer_of_galera_is_no_disk_failure() {
     let cluster = cluster_of(&MARIADB, "group", &["a", "b", "c"]);
     cluster.until_healthy();
+    // A server runs one backup at a time, so no donor completes a transfer before it is suspended.
+    let gates =
+        ["a", "b"].map(|it| (LockHolder::start(&cluster, &MARIADB, it, "BACKUP STAGE START"), it));
     let reinit = cluster.member("a").command().args(["reinit", "c", "--yes"]).spawn();
     let _reinit = Background(reinit.unwrap());
     let scripts = cluster.until("c waits for its state transfer", |cluster| {
@@ -75,6 +78,9 @@ fn long_state_transfer_of_galera_is_no_disk_failure() {
             .count()
     };
     send(Signal::SIGSTOP);
+    for (gate, donor) in gates {
+        gate.release(&cluster, donor);
+    }
     let (server, began) = (cluster.postmaster("c"), Instant::now());
     cluster.until("the disk was checked several times", |cluster| {
         assert!(!cluster.data_dir("c").join("ibdata1").exists());

@@ -1,7 +1,10 @@
 //! In-place restores of a replica set.
 
 use crate::{
-    common::cluster::{Cluster, data, witness},
+    common::{
+        cluster::{Cluster, data, witness},
+        held::{Held, files},
+    },
     mongodb::{
         backups::{Plain, alone, defaults, restore, run, until_archived},
         ledger::{STORED, Target, Writers},
@@ -162,10 +165,14 @@ fn restore_continues_after_a_power_failure_in_each_stage() {
     let before = make_mistake(&cluster);
     let mut command = cluster.member("m1").command();
     command.args(["restore", "--in-place", "--yes", "--to-oplog", &before, "--member", "m2"]);
+    let held = Held::packs(&cluster.folder.path().join("repository"));
     let mut waiting = command.spawn().unwrap();
-    let staged = cluster.member("m2").dir.join("data.sempre-restore/WiredTiger");
-    cluster.until("files are restored", |_| staged.exists().then_some(()));
+    let staged = cluster.member("m2").dir.join("data.sempre-restore");
+    cluster.until("files are restored", |_| {
+        (staged.exists() && !files(&staged).is_empty()).then_some(())
+    });
     cluster.kill_members(&["m2"]);
+    drop(held);
     cluster.run("m2");
     // A server that is killed now reports no configuration, so all members must confirm.
     cluster.until_event("stopping all servers");

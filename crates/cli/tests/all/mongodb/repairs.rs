@@ -1,12 +1,12 @@
 //! Members whose data is rolled back, too old, or gone.
 
 use crate::{
-    common::{Background, cluster::Cluster, conditions::warning},
+    common::{cluster::Cluster, conditions::warning},
     mongodb::rig::{self, on, standbys, stop_replication, until_on},
 };
 use sempre_model::Condition;
 use serde_json::json;
-use std::fs;
+use std::{fs, os::fd::AsRawFd};
 
 const KEPT: &str = "app.rows.count_documents({'_id': 'kept'})";
 
@@ -85,16 +85,12 @@ fn emptied_member_waits_for_a_primary(cluster: &mut Cluster) {
 
     let standby = standbys(cluster).remove(1);
     let data = cluster.data_dir(&standby);
-    let reinit = cluster.member("m1").command().args(["reinit", &standby, "--yes"]).spawn();
-    let _reinit = Background(reinit.unwrap());
-    cluster.until("the old data are set aside", |_| {
-        sempre_fs_util::old_data::locations(&data)
-            .first()?
-            .join("WiredTiger")
-            .exists()
-            .then_some(())
-    });
+    // A descriptor still shows the last path of a file after its removal.
+    let old = fs::File::open(data.join("WiredTiger")).unwrap();
+    cluster.ok_at("m1", &["reinit", &standby, "--yes"]);
     cluster.until_event(&format!("{standby} was reinitialized"));
+    let moved = fs::read_link(format!("/proc/self/fd/{}", old.as_raw_fd())).unwrap();
+    assert!(moved.starts_with(sempre_fs_util::beside(&data, "old")), "not set aside: {moved:?}");
     until_on(cluster, &standby, KEPT, 1);
     cluster.until_old_data_are_removed(&standby);
     cluster.until_healthy();

@@ -1,6 +1,7 @@
 //! Automatic rewinds save what they discard, and take one member at a time.
 
-use crate::common::cluster::{Cluster, data};
+use crate::common::cluster::{Cluster, data, signal};
+use nix::sys::signal::Signal;
 use std::fs;
 
 /// Makes a standby diverge.
@@ -11,9 +12,13 @@ fn promote(cluster: &Cluster, name: &str) {
 #[test]
 fn diverged_members_are_repaired_in_turn_and_only_if_their_wal_is_saved() {
     let mut cluster = Cluster::start(vec![data("m1"), data("m2"), data("m3")], &[]);
+    // A rewind needs a checkpoint on the primary, so the first member keeps its turn meanwhile.
+    let checkpointer = cluster.backend("m1", "checkpointer").unwrap();
+    signal(checkpointer, Signal::SIGSTOP);
     promote(&cluster, "m2");
     promote(&cluster, "m3");
     cluster.until_status_says("waiting for the repair of");
+    signal(checkpointer, Signal::SIGCONT);
     cluster.until_event("m2: rewound");
     cluster.until_event("m3: rewound");
     cluster.until_healthy();

@@ -2,7 +2,7 @@
 
 use super::fixture::Setup;
 use crate::{
-    common::told,
+    common::{held::Held, told},
     mariadb::rig::{Writer, has_rows},
     scenario::database::Rows,
 };
@@ -68,6 +68,7 @@ pub fn fails_and_is_cancelled(mut setup: Setup) {
     rename(&away, &packs);
     setup.until_streaming();
 
+    let held = Held::packs(&setup.repository());
     let mut waiting = setup.cluster.member("a").command();
     let waiting = waiting.args(words).stderr(std::process::Stdio::piped()).spawn().unwrap();
     setup.cluster.until("c restores", |cluster| {
@@ -75,6 +76,7 @@ pub fn fails_and_is_cancelled(mut setup: Setup) {
         status["members"][2]["busy"].as_str()?.starts_with("restoring").then_some(())
     });
     setup.cluster.kill_members(&["c"]);
+    drop(held);
     setup.cluster.ok(&["restore", "--in-place", "--cancel", "--yes"]);
     let (code, _, error) = told(waiting.wait_with_output().unwrap());
     assert!(code != 0 && error.contains("cancelled the restore"), "{error}");

@@ -3,7 +3,10 @@
 use super::{Site, mistakes_are_found_and_undone};
 use crate::{
     common::{cluster::signal, told, until},
-    mariadb::rig::{EngineSetup, MARIADB, mysql},
+    mariadb::{
+        operations::{LockHolder, wait_for_value},
+        rig::{EngineSetup, MARIADB, mysql},
+    },
 };
 use nix::{sys::signal::Signal, unistd::Pid};
 use serde_json::Value;
@@ -56,17 +59,25 @@ impl Site {
         self.find(earlier + 1, &["--table", "small"]).remove(earlier)
     }
 
-    /// Starts a restore of `t.small` as `t.copy`, and waits until it loads rows.
-    fn begin_restore(&self, before: &Value) -> Child {
+    /// Starts a restore of `t.small` as `t.copy`, and suspends it before it loads the rows.
+    fn suspended_restore(&self, before: &Value) -> (Child, Pid) {
+        let lock = "BACKUP STAGE START; BACKUP STAGE BLOCK_DDL";
+        let gate = LockHolder::start(&self.cluster, &MARIADB, "a", lock);
         let mut command = self.cluster.member("b").command();
         command.args(["restore", "--yes", "--database", "t", "--table", "small", "--into", "copy"]);
         command.args(["--before-gtid", before["before"][1].as_str().unwrap()]);
         let child = command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
         let child = child.spawn().unwrap();
-        until("the restore loads rows", || {
+        let creating = "SELECT COUNT(*) FROM information_schema.PROCESSLIST \
+            WHERE STATE = 'Waiting for backup lock' AND INFO LIKE 'CREATE TABLE%'";
+        wait_for_value(&self.cluster, "a", creating, "1");
+        let pid = Pid::from_raw(child.id() as i32);
+        signal(pid, Signal::SIGSTOP);
+        gate.release(&self.cluster, "a");
+        until("the staging table exists", || {
             (!self.sql("SHOW TABLES FROM t LIKE 'sempre%'").is_empty()).then_some(())
         });
-        child
+        (child, pid)
     }
 }
 
@@ -114,15 +125,17 @@ fn interrupted_restores_leave_nothing_under_the_new_name() {
         |table: &str| site.sql(&format!("SELECT SUM(CRC32(v)), COUNT(*) FROM t.{table}"));
     let (expected, before) = (checksum("small"), site.back_up_and_truncate(0));
 
-    let child = site.begin_restore(&before);
-    signal(Pid::from_raw(child.id() as i32), Signal::SIGINT);
+    let (child, pid) = site.suspended_restore(&before);
+    signal(pid, Signal::SIGINT);
+    signal(pid, Signal::SIGCONT);
     let (code, _, err) = told(child.wait_with_output().unwrap());
     assert!(code != 0 && err.contains("interrupted"), "{err}");
     site.has_no_staging_objects();
 
     // A primary that becomes read-only takes no further row, and no cleanup.
-    let child = site.begin_restore(&before);
+    let (child, pid) = site.suspended_restore(&before);
     site.cluster.switchover(&["--to", "b"]);
+    signal(pid, Signal::SIGCONT);
     let (code, _, err) = told(child.wait_with_output().unwrap());
     assert!(code != 0 && err.contains("Run on the primary: DROP TABLE"), "{err}");
     site.cluster.until_healthy();
