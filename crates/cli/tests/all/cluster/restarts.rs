@@ -2,8 +2,12 @@
 
 use crate::{
     cluster::switchover::after,
-    common::cluster::{Cluster, data},
+    common::{
+        cluster::{Cluster, Spec, data},
+        preload::Preload,
+    },
 };
+use sempre_member::clock::now_unix_ms;
 use serde_json::Value;
 
 /// The start time that a member's database reports.
@@ -16,9 +20,17 @@ fn due(cluster: &Cluster, member: usize) -> Option<u64> {
     cluster.status()?["members"][member]["scheduled_restart"]["at_unix_ms"].as_u64()
 }
 
+/// Moves the members' clock to a few seconds before a time.
+fn approach(clock: &Preload, at_unix_ms: u64) {
+    clock.set_clock(&format!("+{}", (at_unix_ms - now_unix_ms()) / 1_000 - 3));
+}
+
 #[test]
 fn scheduled_restart_runs_unless_cancelled() {
-    let mut cluster = Cluster::start(vec![data("m1"), data("m2"), data("m3")], &[]);
+    // No restart is due before the test moves the clock, however slow the commands are.
+    let clock = Preload::fake_clock("+0", "FAKETIME_NO_CACHE=1");
+    let specs = ["m1", "m2", "m3"].map(|name| Spec { binary: Some(clock.binary()), ..data(name) });
+    let mut cluster = Cluster::start(specs.into(), &[]);
 
     // Each refusal has its own error code.
     let (tomorrow, tomorrow_ms) = after(86_400);
@@ -42,10 +54,11 @@ fn scheduled_restart_runs_unless_cancelled() {
 
     // Schedule two restarts for the same time, and cancel one.
     let before = ["m1", "m2", "m3"].map(|name| started(&cluster, name).unwrap());
-    let (soon, at) = after(15);
+    let (soon, at) = after(600);
     cluster.ok(&["restart", "m3", "--at", &soon]);
     cluster.ok(&["restart", "m2", "--at", &soon]);
     cluster.ok(&["restart", "m3", "--cancel"]);
+    approach(&clock, at);
     cluster.until("m2 is restarted", |cluster| {
         let now = started(cluster, "m2")?;
         (now != before[1]).then_some(())
@@ -63,7 +76,7 @@ fn scheduled_restart_runs_unless_cancelled() {
     // Kill the agent that accepted the request, the leader, and the target's agent before the
     // restart is due.
     let before = started(&cluster, "m1").unwrap();
-    let (soon, at) = after(15);
+    let (soon, at) = after(1_800);
     cluster.ok(&["restart", "m1", "--at", &soon]);
     cluster.ok(&["restart", "m2", "--at", &tomorrow]);
     for name in ["m1", "m2", "m3"] {
@@ -75,6 +88,7 @@ fn scheduled_restart_runs_unless_cancelled() {
     }
     assert_eq!(cluster.until("it is still scheduled", |cluster| due(cluster, 1)), tomorrow_ms);
     cluster.ok(&["restart", "m2", "--cancel"]);
+    approach(&clock, at);
     cluster.until("m1 is restarted", |cluster| {
         let now = started(cluster, "m1")?;
         (now != before).then_some(())
