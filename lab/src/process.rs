@@ -2,7 +2,6 @@
 
 use crate::topology;
 use anyhow::{Result, bail};
-use rustix::process::Signal;
 use sempre_test_support::process as own;
 use std::{
     fs,
@@ -12,6 +11,8 @@ use std::{
     thread,
     time::{Duration, Instant},
 };
+
+pub use rustix::process::Signal;
 
 /// The time limit for killed processes to exit. Only a process stuck in the kernel takes longer.
 const KILL_DEADLINE: Duration = Duration::from_secs(10);

@@ -6,7 +6,10 @@
 
 use super::tool;
 use anyhow::{Context, Result, bail};
-use sempre_lab::rig::{own, postgres_bin};
+use sempre_lab::{
+    process::{Signal, signal},
+    rig::{own, postgres_bin},
+};
 use serde_json::{Value, json};
 use std::{
     collections::BTreeMap,
@@ -174,7 +177,7 @@ impl<'a> Trio<'a> {
         }
         if name == ARCHIVER {
             let archiver = self.until("there is an archiver", Self::archiver)?;
-            tool::done(Command::new("kill").args(["-CONT", &archiver]))?;
+            signal(archiver, Signal::CONT)?;
             self.stop(STANDBY);
         }
         let wanted = json!({"members": [name], "k": 1});
@@ -185,16 +188,16 @@ impl<'a> Trio<'a> {
         })?;
         if name == STANDBY {
             let archiver = self.until("there is an archiver", Self::archiver)?;
-            tool::done(Command::new("kill").args(["-STOP", &archiver]))?;
+            signal(archiver, Signal::STOP)?;
         }
         Ok(())
     }
 
     /// The archiver's process ID.
-    fn archiver(&self) -> Option<String> {
+    fn archiver(&self) -> Option<u32> {
         let agent = self.agents.get(WITNESS)?.id().to_string();
         let found = tool::output("pgrep", &["-P", &agent, "-f", " worker$"]).ok()?;
-        Some(found.lines().next()?.to_owned())
+        found.lines().next()?.parse().ok()
     }
 
     /// pgbench's average latency for a small transaction.

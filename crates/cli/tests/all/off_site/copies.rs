@@ -1,6 +1,7 @@
 //! Copies of files and images under damage, kills and bad input.
 
 use super::{ADD_COPY, COPY, Machine};
+use sempre_test_support::process::{Signal, signal};
 use std::{
     thread,
     time::{Duration, Instant},
@@ -231,9 +232,7 @@ pub fn kill_a_copy(machine: &Machine, meanwhile: &str) -> bool {
     thread::scope(|scope| {
         scope.spawn(|| machine.sh(meanwhile));
         thread::sleep(Duration::from_millis(rand::random_range(0..1500)));
-        let is_killed = worker.is_some_and(|pid| {
-            machine.command(&format!("kill -9 {pid}")).status().unwrap().success()
-        });
+        let is_killed = worker.is_some_and(|pid| signal(pid, Signal::SIGKILL).is_ok());
         machine.sh(&format!("{COPY} --stop"));
         copy.wait().unwrap();
         is_killed

@@ -168,11 +168,9 @@ fn pruned_backups_of_an_abandoned_history_are_not_reported_as_lost() {
 fn prune_is_refused_while_the_new_timeline_has_a_history_but_no_wal() {
     let (machine, first) = with_abandoned_backups();
     machine.sh(&format!("sempre backup prune --dry-run | grep 'keep  *{first}'"));
-    machine.sh(&format!(
-        "kill -STOP {}; test -e a/history/00000002; rm -r a/open-wal/00000002
-        refused 'timeline 2 or its WAL' backup prune --dry-run",
-        machine.workers().join(" ")
-    ));
+    machine.suspend_workers();
+    machine.sh("test -e a/history/00000002; rm -r a/open-wal/00000002
+        refused 'timeline 2 or its WAL' backup prune --dry-run");
 }
 
 #[test]
@@ -187,9 +185,7 @@ fn prune_is_refused_while_the_binary_log_after_a_restore_in_place_is_missing() {
         sempre config set backup_keep_last=1
         sempre backup prune --dry-run | grep 'keep  *{first}'"
     ));
-    machine.sh(&format!(
-        "kill -STOP {}; mv a after; mv before a
-        refused 'the log since the last restore in place' backup prune --dry-run",
-        machine.workers().join(" ")
-    ));
+    machine.suspend_workers();
+    machine.sh("mv a after; mv before a
+        refused 'the log since the last restore in place' backup prune --dry-run");
 }

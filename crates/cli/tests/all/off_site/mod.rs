@@ -15,6 +15,7 @@ use crate::common::{
     cluster::{Cluster, Spec, data},
     told,
 };
+use sempre_test_support::process::{Signal, signal};
 use serde_json::Value;
 use std::{
     path::PathBuf,
@@ -119,10 +120,17 @@ impl Machine {
     }
 
     /// The agent's worker processes.
-    fn workers(&self) -> Vec<String> {
+    fn workers(&self) -> Vec<i32> {
         let listed =
             self.sh(&format!("pgrep -P {} -f ' worker' || true", self.cluster.agent("m1")));
-        listed.lines().map(Into::into).collect()
+        listed.lines().map(|pid| pid.parse().unwrap()).collect()
+    }
+
+    /// Suspends the agent's workers, of which there must be one.
+    fn suspend_workers(&self) {
+        let stopped =
+            self.workers().into_iter().filter(|pid| signal(*pid, Signal::SIGSTOP).is_ok());
+        assert!(stopped.count() > 0, "no worker runs");
     }
 }
 

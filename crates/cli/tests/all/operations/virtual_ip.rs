@@ -5,7 +5,7 @@ use sempre_lab::{
     client::{CONNECT_TIMEOUT, Session, Target},
     engine::Engine,
     links::Link,
-    process::Process,
+    process::{self, Process, Signal},
     rig::{Rig, wait_until, wait_whole},
     scope,
     sempre::{Cluster, Options},
@@ -14,7 +14,7 @@ use sempre_lab::{
     virtual_ip::{ADDRESS, PORT, Sampler, time_to_connect},
 };
 use serde_json::Value;
-use std::{fs, net::IpAddr, process::Command, time::Duration};
+use std::{fs, net::IpAddr, time::Duration};
 
 const V6: &str = "fd77::200";
 const BOTH: &str = "virtual_ips=10.77.1.200/24,fd77::200/64";
@@ -139,7 +139,7 @@ impl Lab {
 
     /// Stops the agent, and starts another as `postgres` with these options of `setpriv`.
     async fn restart_unprivileged(&mut self, host: &str, options: &[&str]) -> Result<()> {
-        self.stop_agent(host, "-TERM").await?;
+        self.stop_agent(host, Signal::TERM).await?;
         let base = self.cluster.base_mut();
         let mut command = base.topology.command(host, None, "setpriv");
         command.args(["--reuid=postgres", "--regid=postgres", "--init-groups"]).args(options);
@@ -148,14 +148,14 @@ impl Lab {
         base.spawn(host, &format!("{host}.log"), &mut command).map(drop)
     }
 
-    async fn stop_agent(&self, host: &str, how: &str) -> Result<()> {
+    async fn stop_agent(&self, host: &str, how: Signal) -> Result<()> {
         signal(how, &[self.cluster.agent(host)?.pid])?;
         wait_until("the agent exits", DEADLINE, async || self.cluster.agent(host).is_err()).await
     }
 }
 
-fn signal(signal: &str, pids: &[u32]) -> Result<()> {
-    shell::run(Command::new("kill").arg(signal).args(pids.iter().map(u32::to_string))).map(drop)
+fn signal(signal: Signal, pids: &[u32]) -> Result<()> {
+    pids.iter().try_for_each(|pid| process::signal(*pid, signal))
 }
 
 #[test]
@@ -237,7 +237,7 @@ fn virtual_ip_keeps_sessions_in_a_switchover_and_refuses_bad_input() {
         lab.check_capabilities("h2")?;
         // The address also moves in a paused cluster.
         lab.cluster.sempre("h1", &["pause"])?;
-        signal("-KILL", &[lab.helper("h1")?.pid])?;
+        signal(Signal::KILL, &[lab.helper("h1")?.pid])?;
         lab.served_by(|host| host == "h2").await?;
 
         lab.set("virtual_ips=none")?;
@@ -320,12 +320,12 @@ fn virtual_ip_moves_under_faults_and_never_has_two_holders() {
             match fault {
                 "partition" => topology.cut(&holder)?,
                 "one network" => topology.links().set([(holder.as_str(), Net::A, Link::CUT)])?,
-                "frozen agent" => signal("-STOP", &[agent])?,
-                "frozen helper" => signal("-STOP", &[helper])?,
-                "frozen agent and helper" => signal("-STOP", &[agent, helper])?,
-                "killed agent" => lab.stop_agent(&holder, "-KILL").await?,
-                "killed helper" => signal("-KILL", &[helper])?,
-                "stopped agent" => lab.stop_agent(&holder, "-TERM").await?,
+                "frozen agent" => signal(Signal::STOP, &[agent])?,
+                "frozen helper" => signal(Signal::STOP, &[helper])?,
+                "frozen agent and helper" => signal(Signal::STOP, &[agent, helper])?,
+                "killed agent" => lab.stop_agent(&holder, Signal::KILL).await?,
+                "killed helper" => signal(Signal::KILL, &[helper])?,
+                "stopped agent" => lab.stop_agent(&holder, Signal::TERM).await?,
                 _ => topology.power_off(&holder)?,
             }
             lab.served_by(|host| host != holder).await.context(fault)?;
@@ -333,11 +333,11 @@ fn virtual_ip_moves_under_faults_and_never_has_two_holders() {
             topology.restore(&holder)?;
             if fault == "killed helper" {
                 lab.warns(&holder, "the address helper has exited").await?;
-                lab.stop_agent(&holder, "-TERM").await?;
+                lab.stop_agent(&holder, Signal::TERM).await?;
             }
             match fault {
                 "partition" | "one network" => {}
-                _ if fault.starts_with("frozen") => signal("-CONT", &[agent, helper])?,
+                _ if fault.starts_with("frozen") => signal(Signal::CONT, &[agent, helper])?,
                 _ => lab.cluster.start_agent(&holder).await?,
             }
         }

@@ -3,10 +3,7 @@
 //! network namespace.
 
 use crate::common::{told, until};
-use nix::{
-    sys::signal::{Signal, kill},
-    unistd::Pid,
-};
+use sempre_test_support::process::{Signal, signal};
 use serde_json::Value;
 use std::{
     fs,
@@ -143,7 +140,7 @@ impl Drop for Container {
         }
         if let Some(mut nspawn) = self.nspawn.take() {
             // All processes of the container end with its process 1, and then systemd-nspawn does.
-            if init.is_none_or(|pid| kill(Pid::from_raw(pid), Signal::SIGKILL).is_err()) {
+            if init.is_none_or(|pid| signal(pid, Signal::SIGKILL).is_err()) {
                 let _ = nspawn.kill();
             }
             let _ = nspawn.wait();
