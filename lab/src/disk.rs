@@ -2,6 +2,7 @@
 
 use crate::{shell, topology};
 use anyhow::{Context, Result, ensure};
+use sempre_fs_util::mounts;
 use sempre_test_support::file_system::{FileSystem, Frozen};
 use std::{
     fs::{self, File},
@@ -158,11 +159,10 @@ fn unmount(mount: &Path) {
 
 /// Unmounts the disks of killed labs.
 pub(crate) fn sweep() {
-    let Ok(mounts) = fs::read_to_string("/proc/mounts") else { return };
-    let on_loop_devices = mounts.lines().filter(|line| line.starts_with("/dev/loop"));
-    for mount in on_loop_devices.filter_map(|line| line.split(' ').nth(1)) {
-        if Path::new(mount).iter().any(|part| topology::leftover(&part.to_string_lossy())) {
-            unmount(Path::new(mount));
+    for mount in mounts::table().unwrap_or_default() {
+        let is_left = mount.point.iter().any(|part| topology::leftover(&part.to_string_lossy()));
+        if is_left && mount.source.to_string_lossy().starts_with("/dev/loop") {
+            unmount(&mount.point);
         }
     }
 }

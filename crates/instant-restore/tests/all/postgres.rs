@@ -5,6 +5,7 @@ use crate::common::{
     postgres::{self, Postgres},
 };
 use anyhow::{Result, ensure};
+use sempre_fs_util::mounts;
 use sempre_instant_restore::{Instant, Options, Phase, STATE_DIR};
 use sempre_test_support::process::{Signal, signal};
 use std::{fs, os::unix::fs::PermissionsExt, time::Duration};
@@ -143,7 +144,7 @@ mod full {
 
         // The database restarts on the local files.
         postgres.stop("fast")?;
-        ensure!(!fs::read_to_string("/proc/self/mountinfo")?.contains(&*target.to_string_lossy()));
+        ensure!(!mounts::table()?.iter().any(|mount| mount.point.starts_with(&target)));
         postgres.checksums()?;
         postgres.start()?;
         postgres.check()?;

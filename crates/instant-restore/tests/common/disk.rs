@@ -1,6 +1,7 @@
 //! A disk that simulates power failures, which lose unsynced data.
 
 use anyhow::{Result, ensure};
+use sempre_fs_util::mounts::{self, Mount};
 use sempre_test_support::file_system::FileSystem;
 use std::{
     fs::{self, File},
@@ -44,10 +45,9 @@ impl Disk {
 
     /// Unmounts the disk and everything mounted on it.
     pub fn unmount(&self) -> Result<()> {
-        let mounts = fs::read_to_string("/proc/self/mountinfo")?;
-        for point in mounts.lines().rev().filter_map(|line| line.split(' ').nth(4)) {
-            if point != self.at.as_os_str() && Path::new(point).starts_with(&self.at) {
-                run("umount", &[Path::new("--lazy"), Path::new(point)])?;
+        for Mount { point, .. } in mounts::table()?.into_iter().rev() {
+            if point != self.at && point.starts_with(&self.at) {
+                run("umount", &[Path::new("--lazy"), point.as_path()])?;
             }
         }
         let deadline = Instant::now() + Duration::from_secs(20);

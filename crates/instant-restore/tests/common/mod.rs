@@ -12,6 +12,7 @@ use postgres::Postgres;
 use sempre_backup::{
     Backup, DirStore, Identity, Options as BackupOptions, Repository, Secret, Writer, Writing, list,
 };
+use sempre_fs_util::mounts;
 use sempre_model::{Lsn, MemberId, Timeline};
 use std::{
     fs,
@@ -49,11 +50,10 @@ impl Scratch {
 impl Drop for Scratch {
     /// Unmounts everything, even after a failure.
     fn drop(&mut self) {
-        let mounts = fs::read_to_string("/proc/self/mountinfo").unwrap_or_default();
         // Later mounts cover earlier ones.
-        for point in mounts.lines().rev().filter_map(|line| line.split(' ').nth(4)) {
-            if Path::new(point).starts_with(self.dir.path()) {
-                let _ = Command::new("umount").args(["--lazy", point]).status();
+        for mount in mounts::table().unwrap_or_default().iter().rev() {
+            if mount.point.starts_with(self.dir.path()) {
+                let _ = Command::new("umount").arg("--lazy").arg(&mount.point).status();
             }
         }
     }
