@@ -65,7 +65,7 @@ fn copy_of_a_directory_on_one_member_is_noticed() {
     cluster.run("b");
     // A member compares its store only with one that it hears.
     let is_heard =
-        |member: &serde_json::Value| member["state"] != "silent" && member["state"] != "never_seen";
+        |member: &serde_json::Value| member["state"] != "silent" && member["state"] != "never seen";
     for member in ["a", "b"] {
         cluster.until("the members hear each other", |cluster| {
             let status = cluster.status_at(member).filter(|it| it["answered_by"] == member)?;
