@@ -48,7 +48,8 @@ async fn seeded_standby_streams_from_the_primary() -> Result<()> {
 
     // A repository of another cluster, or of another history, is refused.
     let other = fill(&rig, &standby, identifier + 1, None);
-    other.run(&fetch_command(), Arc::default()).await.unwrap_err();
+    let error = other.run(&fetch_command(), Arc::default()).await.unwrap_err().to_string();
+    assert!(error.contains("belongs to cluster"), "{error}");
     let parted = History { timeline: Timeline(2), ancestors: vec![(Timeline(1), backup.start)] };
     let parted = fill(&rig, &standby, identifier, Some(parted));
     let parted = parted.run(&fetch_command(), Arc::default()).await.unwrap_err().to_string();

@@ -267,7 +267,8 @@ async fn transfer_does_not_continue_on_another_disk() -> Result<()> {
     store.put_new("packs/second", "2".into()).await?;
 
     std::fs::rename(&root, dir.path().join("removed"))?;
-    ensure!(store.put_new("packs/third", "3".into()).await.is_err() && !root.exists());
+    let error = store.put_new("packs/third", "3".into()).await.unwrap_err();
+    ensure!(error.to_string().contains("removed or exchanged") && !root.exists(), "{error}");
     // File times have the resolution of the kernel's tick.
     tokio::time::sleep(Duration::from_millis(20)).await;
     std::fs::create_dir(&root)?;

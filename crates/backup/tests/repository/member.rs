@@ -111,9 +111,11 @@ async fn interrupted_append_keeps_acknowledged_data_and_refuses_more() -> Result
     let mut growing = store.append_new(key).await?;
     growing.append(bytes("one,")).await?;
     serving.kill().await;
-    assert!(growing.append(bytes("two,")).await.is_err());
+    let error = growing.append(bytes("two,")).await.unwrap_err();
+    assert!(matches!(error, Error::Store { .. }), "{error}");
     serving.run().await?;
-    assert!(growing.append(bytes("two,")).await.is_err());
+    let error = growing.append(bytes("two,")).await.unwrap_err().to_string();
+    assert!(error.contains("earlier write failed"), "{error}");
     assert_eq!(without_room(store.get_appended(key).await?), bytes("one,"));
     assert!(matches!(store.append_new(key).await, Err(Error::Exists { .. })));
 
@@ -241,7 +243,8 @@ async fn quota_is_enforced() -> Result<()> {
     assert!(error.contains("quota"), "{error}");
     let mut growing = store.append_new("c").await?;
     growing.append(noise(3, 300_000).into()).await?;
-    assert!(growing.append(noise(3, 300_000).into()).await.is_err());
+    let error = growing.append(noise(3, 300_000).into()).await.unwrap_err().to_string();
+    assert!(error.contains("quota"), "{error}");
     assert_eq!(leftovers(&folder).await?, 0);
     store.delete("a").await?;
     store.put_new("b", noise(2, 600_000).into()).await?;

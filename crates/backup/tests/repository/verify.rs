@@ -152,7 +152,9 @@ async fn verify_reads_packs_once_never_writes_reports_progress_and_cancels() -> 
     let snapshot = progress.snapshot();
     assert_eq!((snapshot.done_bytes, snapshot.total_bytes, found.bytes), (bytes, bytes, bytes));
     progress.cancel();
-    assert!(fixture.repository.verify(None, options, progress).await.is_err());
+    let error =
+        fixture.repository.verify(None, options, progress).await.map(drop).unwrap_err().to_string();
+    assert!(error.contains("was cancelled"), "{error}");
     Ok(())
 }
 

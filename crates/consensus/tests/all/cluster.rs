@@ -409,8 +409,10 @@ async fn calls_fail_promptly_after_shutdown() {
     let all = async {
         assert!(matches!(member.propose(set("k", 1)).await, Err(ProposeError::Fault { .. })));
         assert!(matches!(member.read_barrier().await, Err(ProposeError::Fault { .. })));
-        assert!(member.promise(Generation(9)).await.is_err());
-        assert!(member.set_voters(BTreeSet::from([1])).await.is_err());
+        let error = member.promise(Generation(9)).await.unwrap_err();
+        assert!(matches!(error, sempre_consensus::StoreError::Closed { .. }), "{error}");
+        let error = member.set_voters(BTreeSet::from([1])).await.unwrap_err();
+        assert!(matches!(error, MembershipError::Fault { .. }), "{error}");
         standing(&member, "says so", |s| s.fault.is_some()).await;
         member.shutdown().await;
     };

@@ -3,7 +3,7 @@
 
 use crate::common::{self, Cluster, get, join, leader, record, set, standing};
 use sempre_consensus::{
-    Consensus, ConsensusConfig, OpenError, RaftConsensus, inspect, quarantine, reform,
+    Consensus, ConsensusConfig, OpenError, ProposeError, RaftConsensus, inspect, quarantine, reform,
 };
 use sempre_model::{ClusterState, Generation};
 use std::{collections::BTreeSet, fs, path::Path};
@@ -151,7 +151,8 @@ async fn cluster_is_re_formed_from_one_survivor() {
     let before = inspect(&dir).unwrap();
     assert_eq!((before.node, before.promised), (Some(node), Generation(5)));
     // The ID of another member is rejected.
-    assert!(reform(&dir, first.node()).is_err());
+    let error = reform(&dir, first.node()).map(drop).unwrap_err().to_string();
+    assert!(error.contains("another member of the old cluster"), "{error}");
     let kept = reform(&dir, 10).unwrap();
     assert_eq!(kept, before.record_with_log);
     assert_eq!(inspect(&dir).unwrap().voters, BTreeSet::from([10]));
@@ -169,7 +170,8 @@ async fn cluster_is_re_formed_from_one_survivor() {
     let stale = cluster.start(first.node()).await;
     alone.propose(set("k", 3)).await.unwrap();
     assert_eq!(alone.standing().borrow().voters, BTreeSet::from([10, 11]));
-    assert!(stale.read_barrier().await.is_err());
+    let error = stale.read_barrier().await.map(drop).unwrap_err();
+    assert!(matches!(error, ProposeError::NoLeader { .. }), "{error}");
     cluster.stop_all(vec![alone, fresh, stale]).await;
 
     // Re-forming under the member's own ID works too.

@@ -262,5 +262,10 @@ fn backup_outlasts_a_short_outage_of_its_member_and_ends_after_a_long_one() {
     let change = after(10).unwrap();
     cluster.record.apply(&Command { at_unix_ms: 2, change }).unwrap();
     let backups = &cluster.record.backups;
-    assert!(backups.orders.is_empty() && backups.ended["main"].outcome.is_err());
+    assert!(backups.orders.is_empty());
+    let outcome = &backups.ended["main"].outcome;
+    assert!(
+        outcome.as_ref().is_err_and(|why| why.contains("unreachable for 10 minutes")),
+        "{outcome:?}"
+    );
 }

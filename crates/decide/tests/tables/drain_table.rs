@@ -91,7 +91,8 @@ fn postponed_switchover_needs_new_reports_and_fails_after_its_last_pause() {
         let change = Change::Drain(DrainChange::Postpone { attempt, why: "backend 7".into() });
         apply(&mut all, change.clone());
         assert_eq!(all.record.phase, Phase::Serving);
-        assert!(all.record.apply(&Command { at_unix_ms: 0, change }).is_err());
+        let error = all.record.apply(&Command { at_unix_ms: 0, change }).map(drop).unwrap_err();
+        assert!(matches!(error, sempre_model::Rejected::Stale(_)), "{error}");
     }
     assert!(failure(&all).contains("backend 7"));
 }

@@ -329,7 +329,8 @@ fn only_the_node_that_served_last_starts_alone() {
 fn operator_can_return_to_a_copy_that_was_given_up() {
     let mut all = serving();
     run_only(&mut all, &[]);
-    assert!(ndb::continue_with(&all.view(), &name("m1")).is_err());
+    let error = ndb::continue_with(&all.view(), &name("m1")).unwrap_err();
+    assert!(error.contains("need no operator"), "{error}");
     all.silent_for("m0", 6_000);
     for (to, other, other_id) in [("m1", "m0", 1), ("m0", "m1", 2)] {
         let change = ndb::continue_with(&all.view(), &name(to)).unwrap();

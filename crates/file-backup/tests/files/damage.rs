@@ -106,7 +106,9 @@ async fn unreadable_snapshot_keeps_its_data_and_is_not_skipped_as_the_latest() {
     let object = fixture.root.path().join("store/files/snapshots").join(&second.id);
     flip(&object);
     let listed = fixture.files.snapshots().await.unwrap();
-    assert!(listed.select("data", None).is_err() && listed.select("data", Some(&first.id)).is_ok());
+    let error = listed.select("data", None).map(drop).unwrap_err().to_string();
+    assert!(error.contains("may be the latest"), "{error}");
+    assert!(listed.select("data", Some(&first.id)).is_ok());
     for days in 0..2 {
         let collected = fixture.files.collect(second.at_unix_ms + days * DAY_MS, true).await;
         assert!(collected.unwrap().blocked.is_some());
@@ -177,7 +179,16 @@ async fn damaged_snapshot_does_not_hide_a_later_one() {
     fixture.back_up(false).await;
     let object = &fixture.objects("snapshots")[0];
     truncate(object);
-    assert!(fixture.files.snapshots().await.unwrap().select("data", None).is_err());
+    let error = fixture
+        .files
+        .snapshots()
+        .await
+        .unwrap()
+        .select("data", None)
+        .map(drop)
+        .unwrap_err()
+        .to_string();
+    assert!(error.contains("may be the latest"), "{error}");
     fs::File::open(object).unwrap().set_modified(std::time::UNIX_EPOCH).unwrap();
     let later = fixture.back_up(false).await;
     assert_eq!(fixture.files.snapshots().await.unwrap().select("data", None).unwrap().id, later.id);

@@ -315,7 +315,10 @@ async fn hung_disk_does_not_delay_the_kill() {
         rounds += 1;
     }
     let fenced = client.fence(Generation(1), Duration::from_millis(200)).await;
-    assert!(fenced.is_err(), "a fence was called durable on a disk that hangs: {fenced:?}");
+    assert!(
+        matches!(fenced, Err(GuardError::NoAnswer { .. })),
+        "a fence was called durable on a disk that hangs: {fenced:?}"
+    );
 
     let deadline = boot_now().after(BRIEF);
     client.arm(Lease { generation: Generation(1), deadline }, WITHIN).await.unwrap();

@@ -31,7 +31,9 @@ async fn only_changed_blocks_are_stored_and_every_backup_restores() {
         let ranges = [(16 * MB - 70_001, 135_000), (backup.bytes() - 9, 9), (5, 0)];
         let expected = ranges.map(|(at, bytes)| &content[at as usize..][..bytes as usize]);
         assert!(read(backup, &ranges).await.unwrap() == expected);
-        assert!(read(backup, &[(backup.bytes() - 1, 2)]).await.is_err());
+        let error =
+            read(backup, &[(backup.bytes() - 1, 2)]).await.map(drop).unwrap_err().to_string();
+        assert!(error.contains("ends after the image"), "{error}");
     }
 
     // The newest backup keeps the packs of forgotten ones, and the others are removed.
@@ -124,7 +126,8 @@ async fn image_is_invisible_to_the_database_and_follows_its_keys_and_owner() {
     assert_eq!(holder.image_name(), Some("vm"));
     fixture.settings.name = "other".into();
     fixture.back_up().await;
-    assert!(fixture.repository.holder_of("2").await.is_err(), "the prefix is ambiguous");
+    let error = fixture.repository.holder_of("2").await.map(drop).unwrap_err().to_string();
+    assert!(error.contains("is ambiguous"), "{error}");
 
     let new = Secret::random();
     fixture.repository.rotate(&fixture.key, &new).await.unwrap();

@@ -34,7 +34,8 @@ async fn file_is_sparse_and_never_replaces_anything() {
     let target = open("late");
     assert!(refusal(&below("late"), 1).contains("another restore"));
     fs::write(below("late"), "mine").unwrap();
-    restore(&backup, target, 2, Arc::default()).await.unwrap_err();
+    let error = restore(&backup, target, 2, Arc::default()).await.unwrap_err().to_string();
+    assert!(error.contains("could not create"), "{error}");
     assert_eq!(fs::read(below("late")).unwrap(), b"mine");
 }
 

@@ -2,7 +2,7 @@
 
 use crate::servers::{ADMIN, Server, WITHIN, temp_dir, until};
 use sempre_model::Generation;
-use sempre_mysql::{Session, Watch};
+use sempre_mysql::{Error, Session, Watch};
 
 #[tokio::test]
 async fn agent_works_despite_global_session_settings_and_reports_read_only() {
@@ -52,7 +52,8 @@ async fn backup_that_blocks_a_change_of_upstream_is_ended() {
     };
     let both = tokio::time::timeout(WITHIN, async { tokio::join!(change, unblock) });
     both.await.expect("the change is still blocked").0.unwrap();
-    assert!(backup.run(["BACKUP STAGE END"]).await.is_err());
+    let error = backup.run(["BACKUP STAGE END"]).await.unwrap_err();
+    assert!(matches!(error, Error::Connection(_) | Error::Server { code: 1927, .. }), "{error}");
 }
 
 mod full {

@@ -1,7 +1,7 @@
 //! Tests of making a group member read-only.
 
 use crate::servers::{Server, WITHIN, mysql, temp_dir, until};
-use sempre_mysql::{Flavour, Installation, Recovery, Session};
+use sempre_mysql::{Error, Flavour, Installation, Recovery, Session};
 use tokio::time::timeout;
 
 /// The change to read-only waits for running statements, and all new writes wait for it.
@@ -30,7 +30,8 @@ async fn closes_in_time(installation: Installation) {
         .await
         .expect("the change waits for the statement")
         .unwrap();
-    assert!(update.await.unwrap().is_err(), "the client was not disconnected");
+    let error = update.await.unwrap().unwrap_err();
+    assert!(matches!(error, Error::Connection(_) | Error::Server { code: 1927, .. }), "{error}");
     let refused = client().await.run(["INSERT INTO t.w VALUES (2)"]).await.unwrap_err();
     assert!(refused.to_string().contains("read-only"), "{refused}");
 }

@@ -3,7 +3,7 @@
 use crate::servers::{ADMIN, Server, sync, temp_dir, until};
 use nix::sys::signal::Signal;
 use sempre_model::{Generation, Timeline};
-use sempre_mysql::{Busy, Recovery, ReplicationState, Session, Watch, gtid};
+use sempre_mysql::{Busy, Error, Recovery, ReplicationState, Session, Watch, gtid};
 use std::time::Duration;
 use tokio::time::timeout;
 
@@ -97,7 +97,8 @@ async fn former_primary_rolls_back_unacknowledged_transactions() {
     let mut look = a.session().await;
     until("it waits", async || !look.query(waits).await.unwrap().rows.is_empty()).await;
     a.end(Signal::SIGKILL);
-    assert!(lost.await.unwrap().is_err());
+    let error = lost.await.unwrap().unwrap_err();
+    assert!(matches!(error, Error::Connection(_)), "{error}");
 
     let mut on_b = b.session().await;
     b.instance.settle(&mut on_b, ADMIN, SOON).await.unwrap();
@@ -161,11 +162,16 @@ async fn mariadb_clients_write_only_while_admitted() {
         let mut app = sempre_mysql::Session::connect(&a.instance.socket(), "app", "x").await?;
         app.run(["INSERT INTO t.w VALUES (1)"]).await
     };
-    assert!(app().await.is_err());
+    // The server aborts the connection with error 1184, because `init_connect` fails.
+    let is_turned_away =
+        |error: &Error| matches!(error, Error::Connection(_) | Error::Server { code: 1184, .. });
+    let error = app().await.unwrap_err();
+    assert!(is_turned_away(&error), "{error}");
     session.admit(true, "").await.unwrap();
     app().await.unwrap();
     session.admit(false, "").await.unwrap();
-    assert!(app().await.is_err());
+    let error = app().await.unwrap_err();
+    assert!(is_turned_away(&error), "{error}");
 }
 
 /// A switchover waits for open transactions and polls for them every few milliseconds.
@@ -302,7 +308,8 @@ mod full {
         // After a restart, the server no longer knows its received position, and has applied less.
         b.end(Signal::SIGKILL);
         let mut on_b = b.start(None, Recovery::Keep).await;
-        assert!(b.instance.received(&mut on_b).await.is_err());
+        let error = b.instance.received(&mut on_b).await.map(drop).unwrap_err().to_string();
+        assert!(error.contains("received position is unknown"), "{error}");
         // Only the first transaction's number is taken. Applying the second would hide the gap.
         b.instance.settle(&mut on_b, ADMIN, SOON).await.unwrap();
         assert_eq!(b.rows().await, ["1", "66"]);

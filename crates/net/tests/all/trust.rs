@@ -3,7 +3,7 @@
 use crate::common::{Cluster, PATIENCE, id, until};
 use bytes::Bytes;
 use sempre_net::{
-    Authority, CallError, Identity, IdentityError, MEMBER_LIFETIME, Peers, RpcError,
+    Authority, CallError, CertError, Identity, IdentityError, MEMBER_LIFETIME, Peers, RpcError,
     UnauthenticatedCallError, call_unauthenticated, create_request, fingerprint_of_pem,
 };
 use std::{
@@ -207,14 +207,21 @@ fn authority_round_trips_and_validates_input() {
     assert_eq!(back.fingerprint(), authority.fingerprint());
     assert_eq!(back.cluster_id(), "c1");
     let other = Authority::new("test", "c1").unwrap();
-    assert!(Authority::from_pem(authority.cert_pem(), other.key_pem()).is_err());
-    assert!(Authority::from_pem("", "").is_err());
+    let error = Authority::from_pem(authority.cert_pem(), other.key_pem()).map(drop).unwrap_err();
+    assert!(matches!(error, CertError::KeyMismatch), "{error}");
+    let error = Authority::from_pem("", "").map(drop).unwrap_err();
+    assert!(matches!(error, CertError::Unreadable { what: "CA certificate", .. }), "{error}");
     for bad in ["", "A", "a b", "-a", "a-", "a.b", &"a".repeat(64)] {
-        assert!(Authority::new("test", bad).is_err(), "{bad}");
+        let error = Authority::new("test", bad).map(drop).unwrap_err();
+        assert!(matches!(error, CertError::BadClusterId(_)), "{error}");
     }
     for bad in ["", "-----BEGIN CERTIFICATE REQUEST-----\nAAAA\n-----END CERTIFICATE REQUEST-----"]
     {
-        assert!(authority.sign(bad, &id("a"), MEMBER_LIFETIME).is_err());
+        let error = authority.sign(bad, &id("a"), MEMBER_LIFETIME).map(drop).unwrap_err();
+        assert!(
+            matches!(error, CertError::Unreadable { what: "certificate request", .. }),
+            "{error}"
+        );
     }
     // Only the key is taken from a request. This request claims to be b.
     let (key, request) = create_request(&id("b")).unwrap();
@@ -224,7 +231,8 @@ fn authority_round_trips_and_validates_input() {
     // A certificate never outlives the CA, and an absurd lifetime is refused.
     let century = Duration::from_secs(100 * 365 * 86_400);
     assert!(back.sign(&request, &id("a"), century).is_ok());
-    assert!(back.sign(&request, &id("a"), Duration::MAX).is_err());
+    let error = back.sign(&request, &id("a"), Duration::MAX).map(drop).unwrap_err().to_string();
+    assert!(error.contains("lifetime is too long"), "{error}");
 }
 
 #[test]

@@ -271,7 +271,8 @@ async fn log_is_rotated_while_the_server_runs() -> Result<()> {
     let log = server.instance.layout.log_file.clone();
     let said = fs::metadata(&log)?.len();
     rotate_log(&log, said - 1)?.context("it has said nothing")?;
-    session.execute("SELECT no_such_column").await.unwrap_err();
+    let error = session.execute("SELECT no_such_column").await.unwrap_err().to_string();
+    assert!(error.contains("no_such_column"), "{error}");
 
     let text = fs::read_to_string(&log)?;
     assert!(text.contains("no_such_column"), "{text}");

@@ -47,7 +47,8 @@ async fn logical_slot_resumes_at_its_position_after_a_promotion() -> Result<()> 
         let before = before.unwrap();
         let error = b.instance.install_logical_slot(&before).unwrap_err().to_string();
         assert!(error.contains("consumer has advanced"), "{error}");
-        on_a.copy_logical_slot("../feed").await.unwrap_err();
+        let error = on_a.copy_logical_slot("../feed").await.unwrap_err().to_string();
+        assert!(error.contains("the slot name"), "{error}");
         b.instance.install_logical_slot(&copy)?;
         assert_eq!(b.instance.installed_logical_slots()?, ["feed"]);
         on_b = b.start(&standby).await?;
@@ -69,7 +70,8 @@ async fn logical_slot_resumes_at_its_position_after_a_promotion() -> Result<()> 
     a.crash();
     b.instance.write_config(&primary).await?;
     on_b.promote().await?;
-    on_b.execute(READ).await.unwrap_err();
+    let error = on_b.execute(READ).await.unwrap_err().to_string();
+    assert!(error.contains("nothing to read"), "{error}");
     on_b.execute("INSERT INTO t VALUES (2)").await?;
     on_b.execute(READ).await?;
     assert!(on_b.drop_logical_slot("feed").await?);

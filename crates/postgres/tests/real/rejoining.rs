@@ -79,7 +79,8 @@ async fn a_diverged_primary_is_salvaged_and_rewound() -> Result<()> {
     // Phase 4: an unreachable source changes nothing.
     let mut nowhere = b.as_upstream();
     nowhere.port = 1;
-    a.instance.rewind(&nowhere, &secrets().admin).await.unwrap_err();
+    let error = a.instance.rewind(&nowhere, &secrets().admin).await.unwrap_err();
+    assert!(matches!(error, sempre_postgres::Error::Connect { .. }), "{error}");
     assert!(matches!(a.instance.inspect(), DataDir::Present(_)), "{:?}", a.instance.inspect());
 
     // Phase 5: after the rewind, a streams again.

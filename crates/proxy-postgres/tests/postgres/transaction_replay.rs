@@ -69,7 +69,8 @@ async fn transaction_with_savepoints_settings_and_statements_commits_once() {
         let closed = client.prepare(TAKE).await.unwrap();
         shop.run("begin isolation level repeatable read").await;
         shop.run("set work_mem = '7MB'; savepoint s").await;
-        client.batch_execute("insert into stock values (1, 0)").await.unwrap_err();
+        let error = client.batch_execute("insert into stock values (1, 0)").await.unwrap_err();
+        assert_eq!(error.code(), Some(&SqlState::UNIQUE_VIOLATION), "{error:?}");
         shop.run("rollback to s").await;
         assert_eq!(client.query_one(&closed, &[]).await.unwrap().get::<_, i32>(0), 9);
         drop(closed);

@@ -36,7 +36,8 @@ fn member_behind_nat_serves_clones_and_takes_over() {
     cluster.until("the router reaches its own database", |_| {
         query(&routed, "create table if not exists w (id bigint primary key)").ok()
     });
-    assert!(query(&cluster.member("m1").direct(), "select 1").is_err());
+    let error = query(&cluster.member("m1").direct(), "select 1").unwrap_err();
+    assert!(error.contains("Connection refused"), "{error}");
     cluster.ok(&["clients"]);
     cluster.ok(&["backup", "init", "main", "--on", "m1", "--dir", text(&served)]);
     cluster.ok(&["backup", "run"]);

@@ -130,5 +130,5 @@ fn mongodb_set_shrinks_to_a_standalone_server_with_its_last_writes() {
     );
     assert_eq!(value("len(admin.command('usersInfo', 'sempre')['users'])"), 0);
     let anonymous = format!("mongodb://{host}/?directConnection=true");
-    assert!(mongodb::eval(&anonymous, "app.rows.count_documents({})").is_err());
+    mongodb::fails(&anonymous, "app.rows.count_documents({})", "requires authentication");
 }

@@ -176,7 +176,7 @@ fn damaged_backup_is_avoided(database: &Database) {
     let old = packs(&cluster);
     cluster.ok(&["backup", "run", "--full"]);
     fs::remove_file(packs(&cluster).difference(&old).next().unwrap()).unwrap();
-    assert_ne!(cluster.at("a", &["backup", "verify"]).0, 0);
+    cluster.fails("a", &["backup", "verify"], "SEMPRE-0071");
     cluster.until_condition(Condition::RepositoryDamaged, "");
     let used = cluster.json(&["drill", "restore"])["backup"].take();
     assert!(first.to_string().contains(used.as_str().unwrap()), "{first} {used}");

@@ -285,5 +285,6 @@ fn scram_client_authenticates_with_postgresql() {
     assert_eq!(hash, md5::stored(b"bob", b"hush"));
     log_in(postgres.port, "bob", Secret::Password(b""), Some(&hash)).unwrap();
     let wrong = md5::stored(b"bob", b"loud");
-    assert!(log_in(postgres.port, "bob", Secret::Password(b""), Some(&wrong)).is_err());
+    let error = log_in(postgres.port, "bob", Secret::Password(b""), Some(&wrong)).unwrap_err();
+    assert!(error.starts_with("FATAL 28P01"), "{error}");
 }

@@ -131,7 +131,8 @@ fn permanent_tablespace_of_0_4_0_must_have_its_files() {
     symlink(&space, links.join("16384")).unwrap();
 
     let instance = postgresql(&root, 15);
-    instance.refuse_missing_tablespace().unwrap_err();
+    let error = instance.refuse_missing_tablespace().unwrap_err().to_string();
+    assert!(error.contains("its files are missing"), "{error}");
     fs::create_dir(space.join("PG_15_202209061")).unwrap();
     instance.refuse_missing_tablespace().unwrap();
 }

@@ -166,7 +166,8 @@ async fn repository_of_0_2_0_keeps_its_site_fence() {
     let owner = repository.owner().await.unwrap();
     let in_epoch = |epoch| repository.clone().written_by(&owner).in_site_epoch(epoch);
     in_epoch(3).expect_owner().await.unwrap();
-    in_epoch(2).expect_owner().await.unwrap_err();
+    let error = in_epoch(2).expect_owner().await.unwrap_err();
+    assert!(matches!(error, sempre_backup::Error::SiteFenced { epoch: 3, .. }), "{error}");
 }
 
 #[tokio::test]
