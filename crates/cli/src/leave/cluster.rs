@@ -11,7 +11,7 @@ use crate::{
     terminal::{Progress, fail::Fail},
 };
 use sempre_agent::setup::was_removed;
-use sempre_api::{Client, Status, access::secrets::MASK, status::ClusterPhase};
+use sempre_api::{Status, access::secrets::MASK, status::ClusterPhase};
 use sempre_engine::member_settings::Parameters;
 use sempre_member::{Config, MemberDir};
 use sempre_model::MemberId;
