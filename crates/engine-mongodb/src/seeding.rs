@@ -12,7 +12,7 @@ use crate::{
 };
 use anyhow::{Context, Result, bail, ensure};
 use bson::Document;
-use sempre_backup_jobs::{EngineData, Error, Job, RepositoryLocation, Seeded, Task};
+use sempre_backup_jobs::{EngineData, Error, Job, Seeded, Task};
 use sempre_backup_log::Commit;
 use sempre_engine::{Instance, Outcome};
 use sempre_fs_util::create_private_dir;
@@ -112,11 +112,9 @@ impl MongoJob {
         moment: RecoveryTarget,
         shares_disk: bool,
     ) -> Result<Seeded> {
-        let record = self.context.record.clone();
-        let location = RepositoryLocation::in_cluster(&record, repository, self.server.dir.tls());
         let seed = Seed {
-            threads: sempre_backup_jobs::threads(&record.policy),
-            location: location.with_context(|| format!("there is no repository {repository}"))?,
+            threads: sempre_backup_jobs::threads(&self.context.record.policy),
+            location: self.context.repository_location(repository)?,
             member: self.server.config.name.clone(),
             system_identifier: self.context.system_identifier()?,
             bin_dir: self.server.installation.program.parent().map(PathBuf::from),
