@@ -87,6 +87,7 @@ async fn session_in_the_template_is_ended_only_when_it_is_too_old_for_a_comparis
     agent.leave_template().await?;
     reader.execute("SELECT pg_sleep(3)").await?;
     agent.leave_template().await?;
-    assert!(reader.execute("SELECT pg_sleep(3)").await.is_err());
+    let error = reader.execute("SELECT pg_sleep(3)").await.unwrap_err().to_string();
+    assert!(error.contains("terminating connection") || error.contains("closed"), "{error}");
     Ok(())
 }

@@ -498,7 +498,8 @@ async fn lost_commit_is_reported_or_repeated() {
         }
         if committed == Some(true) {
             // The value was lost with the server. An earlier one must not take its place.
-            assert!(client.query_drop("select last_insert_id()").await.is_err());
+            let error = client.query_drop("select last_insert_id()").await.unwrap_err();
+            assert!(error.to_string().contains("the value of LAST_INSERT_ID()"), "{error}");
         }
         admin.query_drop("backup stage end").await.unwrap();
         let count = format!("select count(*) from r where v = {v}");

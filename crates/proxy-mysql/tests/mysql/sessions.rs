@@ -99,7 +99,10 @@ async fn client_can_kill_query_of_another_client() {
     let kill = [&[command::PROCESS_KILL], &number.to_le_bytes()[..]].concat();
     raw.write_all(&packet(0, &kill)).await.unwrap();
     assert_eq!(read_packet(&mut raw).await[0], 0);
-    assert!(runs.await.unwrap().is_err());
+    match runs.await.unwrap().unwrap_err() {
+        mysql_async::Error::Server(error) => assert_eq!(error.code, 1927, "{error}"),
+        error => assert!(error.is_fatal(), "{error}"),
+    }
     old.until_left(&number.to_string()).await;
 }
 

@@ -70,7 +70,8 @@ async fn failover_ends_sessions_but_missing_updates_do_not() {
     let error = error.as_db_error().unwrap();
     assert_eq!(error.message(), "terminating connection because the primary has changed");
     assert!(error.detail().unwrap().contains("Generation 2"), "{error:?}");
-    assert!(running.await.unwrap().is_err());
+    let error = running.await.unwrap().unwrap_err();
+    assert!(error.is_closed() || error.code() == Some(&SqlState::ADMIN_SHUTDOWN), "{error:?}");
     assert_eq!(routed.stats().cut, 2);
 
     let dsn = routed.plain();
@@ -251,5 +252,6 @@ async fn router_shutdown_sends_fatal_error() {
     routed.router.shutdown().await;
     let error = connection.await.unwrap().unwrap_err();
     assert_eq!(error.code(), Some(&SqlState::ADMIN_SHUTDOWN), "{error:?}");
-    assert!(tokio::net::TcpStream::connect(routed.address).await.is_err());
+    let refused = tokio::net::TcpStream::connect(routed.address).await.unwrap_err();
+    assert_eq!(refused.kind(), std::io::ErrorKind::ConnectionRefused);
 }

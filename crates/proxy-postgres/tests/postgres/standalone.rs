@@ -174,5 +174,6 @@ async fn standalone_router_follows_failover() {
     assert_eq!(server_of(&client).await, "new");
     assert_eq!(tables.borrow().generation, Generation(2));
     router.shutdown().await;
-    assert!(late.await.unwrap().is_err());
+    let error = late.await.unwrap().unwrap_err();
+    assert_eq!(error.code().map(|code| code.code()), Some("57P01"), "{error:?}");
 }

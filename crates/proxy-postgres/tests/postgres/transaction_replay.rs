@@ -318,7 +318,11 @@ async fn replay_whose_key_is_taken_or_whose_backend_is_killed_leaves_nothing() {
         }
         shop.new.batch_execute("commit").await.unwrap();
         match is_killed {
-            true => assert!(shop.client.batch_execute("commit").await.is_err()),
+            true => {
+                let error = shop.client.batch_execute("commit").await.unwrap_err();
+                let code = error.code().map(|code| code.code());
+                assert!(error.is_closed() || matches!(code, Some("57P01" | "40001")), "{error:?}");
+            }
             false => shop.assert_lost(ReplayFailure::ResultDiffers).await,
         }
         // This waits for the locks of the replay.

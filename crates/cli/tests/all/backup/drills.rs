@@ -90,7 +90,7 @@ fn scheduled_drills_run_and_clean_up() {
         let checking = processes_in(&spare(cluster, &name).join("data")).len() > 1;
         checking.then_some((name, pid))
     };
-    let (name, pid) = cluster.until("a drill is under way", waits);
+    let (name, pid) = cluster.until("a drill is in progress", waits);
     process::signal(worker(pid).unwrap(), Signal::SIGKILL).unwrap();
     cluster.until("the kill is known", |c| proved(c)?["Err"].is_string().then_some(()));
     cluster.until("the server of the killed drill is gone", |_| {
@@ -98,8 +98,9 @@ fn scheduled_drills_run_and_clean_up() {
     });
 
     // If the agent is killed during a drill, the next agent cleans up and repeats it.
-    let (again, pid) = cluster
-        .until("a drill is under way", |cluster| waits(cluster).filter(|(_, found)| *found != pid));
+    let (again, pid) = cluster.until("a drill is in progress", |cluster| {
+        waits(cluster).filter(|(_, found)| *found != pid)
+    });
     assert_eq!(again, name);
     cluster.kill_agent(&again);
     cluster

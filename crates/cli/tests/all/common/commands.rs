@@ -54,6 +54,22 @@ impl Cluster {
         query(&self.member(member).direct(), statement)
     }
 
+    /// Asserts that the member's database refuses a write, because it is a standby or does not run.
+    pub fn refuses_write(&self, member: &str, statement: &str) {
+        let error = self.try_sql(member, statement).expect_err("the write was accepted");
+        let reasons = [
+            "in a read-only transaction",
+            "the database system is",
+            "terminating connection",
+            "server closed the connection",
+            "SSL SYSCALL error",
+            "SSL connection has been closed",
+            "Connection refused",
+            "Connection reset",
+        ];
+        assert!(reasons.iter().any(|reason| error.contains(reason)), "{error}");
+    }
+
     /// The whole response of a member's REST API to a GET request, with its status line.
     pub fn get(&self, member: &str, path: &str) -> String {
         let mut stream = TcpStream::connect(self.member(member).rest()).unwrap();

@@ -136,7 +136,9 @@ fn access_rules_see_the_client_and_not_the_router() {
         assert!(user(to, outside, "user=ann password=pw").unwrap_err().starts_with("28000"));
         // The router's own address needs no password for this user.
         for login in ["user=bob", "user=bob password=wrong"] {
-            assert!(user(to, outside, login).is_err(), "{to:?}: {login}");
+            let error = user(to, outside, login).unwrap_err();
+            let is_refusal = error.starts_with("28") || error.contains("password missing");
+            assert!(is_refusal, "{to:?}: {login}: {error}");
         }
         assert!(user(to, Source::Forged("192.0.2.7"), "user=office").is_err());
     }
@@ -153,7 +155,8 @@ fn access_rules_see_the_client_and_not_the_router() {
         }
     }
     // The address of delegated logins admits no client that lacks a certificate.
-    assert!(user(direct, Source::Local([127, 115, 101, 109]), "user=postgres").is_err());
+    let delegated = user(direct, Source::Local([127, 115, 101, 109]), "user=postgres");
+    assert!(delegated.unwrap_err().starts_with("28000 pg_hba.conf rejects connection"));
 
     let pid = value(&runtime, &sessions[4], "select pg_backend_pid()").unwrap();
     let listed = cluster.json(&["clients"]);

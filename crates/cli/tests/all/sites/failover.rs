@@ -54,8 +54,7 @@ fn old_site_saves_its_diverged_log_and_becomes_the_standby() {
 
     east.run_site();
     east.until("the old site follows", |east| {
-        let insert = east.try_sql("a1", "insert into w values (-2)");
-        assert!(insert.is_err(), "the old site accepted a write");
+        east.refuses_write("a1", "insert into w values (-2)");
         (east.status()?["phase"] == "following").then_some(())
     });
     east.until_following();

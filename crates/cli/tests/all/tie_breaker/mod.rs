@@ -56,5 +56,5 @@ fn stays_standby(cluster: &Cluster, member: &str, why: &str) {
         (&status["raft"]["voters"], &status["tie_breaker"]["state"]),
         (&2.into(), &"waiting".into())
     );
-    assert!(cluster.try_sql(member, "insert into w values (-1)").is_err());
+    cluster.refuses_write(member, "insert into w values (-1)");
 }

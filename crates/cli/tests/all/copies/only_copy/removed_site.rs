@@ -39,7 +39,7 @@ fn removed_primary_site_accepts_no_write_even_after_a_rotation() {
     west.ok(&["rotate", "--yes"]);
     east.run_site();
     east.until("the old site yields", |east| {
-        assert!(east.try_sql("a1", "insert into w values (1)").is_err());
+        east.refuses_write("a1", "insert into w values (1)");
         (east.status()?["phase"] == "following").then_some(())
     });
     east.until_event("has removed this site");
