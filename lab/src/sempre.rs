@@ -31,12 +31,12 @@ use crate::{
 };
 use anyhow::{Context, Result, bail, ensure};
 use async_trait::async_trait;
+use sempre_test_support::process::schedule_as_service;
 use serde_json::json;
 use std::{
     collections::BTreeMap,
     fs,
     net::{Ipv4Addr, SocketAddr},
-    os::unix::process::CommandExt,
     path::{Path, PathBuf},
     process::Command,
     time::Duration,
@@ -459,13 +459,8 @@ impl Rig for Cluster {
     async fn start_agent(&mut self, host: &str) -> Result<()> {
         let mut command = self.command(host, &["run"]);
         command.envs(self.preload.iter().map(|library| ("LD_PRELOAD", library)));
-        // The kernel may share the CPUs among sessions, and each PostgreSQL process is one. In the
-        // lab's session, all agents together would get the share of one such process.
-        // SAFETY: the system call takes no argument.
-        unsafe { command.pre_exec(|| Ok(rustix::process::setsid().map(drop)?)) };
+        schedule_as_service(&mut command);
         let pid = self.base.spawn(host, &format!("{host}.log"), &mut command)?;
-        // This is the priority of the systemd unit. A kernel without such groups needs none.
-        let _ = fs::write(format!("/proc/{pid}/autogroup"), "-10");
         self.agents.insert(host.to_owned(), pid);
         Ok(())
     }

@@ -1,15 +1,22 @@
-//! Signals for the processes that a test has started, and for no others.
+//! The processes that a test has started. It signals no others.
 //!
 //! Tests run as root, and take process IDs from files and queries. Such an ID may be stale, or may
 //! be 0 or -1, which `kill` takes for a group and for all processes. A pidfd names one process, so
 //! the check of the owner still holds when the signal is sent.
 
-use rustix::process::{Pid, PidfdFlags, pidfd_open, pidfd_send_signal};
+use rustix::{
+    fs::{Mode, OFlags},
+    process::{Pid, PidfdFlags, pidfd_open, pidfd_send_signal},
+};
 use std::{
     ffi::OsStr,
     fs, io,
-    os::{fd::OwnedFd, unix::ffi::OsStrExt},
+    os::{
+        fd::OwnedFd,
+        unix::{ffi::OsStrExt, process::CommandExt},
+    },
     path::{Path, PathBuf},
+    process::Command,
     sync::Mutex,
 };
 use tempfile::TempDir;
@@ -81,10 +88,35 @@ pub fn signal(pid: i32, signal: Signal) -> io::Result<()> {
     Process::open(pid)?.signal(signal)
 }
 
+/// Gives an agent the share of the CPUs that its systemd unit gives it.
+///
+/// With `kernel.sched_autogroup_enabled`, the kernel divides the CPUs among sessions, and each process
+/// of PostgreSQL is one. In the test's session, all agents together would get the share of one such
+/// process, whatever their priority.
+pub fn schedule_as_service(command: &mut Command) -> &mut Command {
+    let enter = || {
+        rustix::process::setsid()?;
+        // Only root may raise the priority. A kernel without such groups needs none.
+        let group = rustix::fs::open(c"/proc/self/autogroup", OFlags::WRONLY, Mode::empty());
+        let _ = group.and_then(|group| rustix::io::write(group, b"-10"));
+        Ok(())
+    };
+    // SAFETY: the closure makes only system calls, and allocates nothing.
+    unsafe { command.pre_exec(enter) }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
-    use std::process::{Command, Stdio};
+    use std::process::Stdio;
+
+    #[test]
+    fn service_leads_a_session_of_its_own() {
+        let output = schedule_as_service(Command::new("cat").arg("/proc/self/stat")).output();
+        let stat = String::from_utf8(output.unwrap().stdout).unwrap();
+        let fields: Vec<_> = stat.split(' ').collect();
+        assert_eq!(fields[5], fields[0], "{stat}");
+    }
 
     #[test]
     fn only_descendants_and_daemons_in_own_directories_belong_to_the_test() {

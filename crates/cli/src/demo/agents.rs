@@ -122,7 +122,12 @@ impl Agents {
 
 fn spawn(member: &DemoMember) -> std::io::Result<Child> {
     let log = OpenOptions::new().create(true).append(true).mode(0o600).open(&member.log)?;
-    Command::new("/proc/self/exe")
+    let mut command = Command::new("/proc/self/exe");
+    // In a session of its own, an agent does not receive Ctrl-C from the terminal. If the kernel
+    // divides the CPUs among sessions, it also gets as much as each process of PostgreSQL.
+    // SAFETY: the system call takes no argument.
+    unsafe { command.pre_exec(|| Ok(nix::unistd::setsid().map(drop)?)) };
+    command
         .arg0("sempre")
         .arg("--config")
         .arg(&member.file)
@@ -130,8 +135,6 @@ fn spawn(member: &DemoMember) -> std::io::Result<Child> {
         .stdin(Stdio::piped())
         .stdout(Stdio::null())
         .stderr(log)
-        // Only the supervisor should receive Ctrl-C from the terminal.
-        .process_group(0)
         .spawn()
 }
 
