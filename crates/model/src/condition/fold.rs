@@ -58,6 +58,7 @@ const RULES: &[(&[Condition], On, &[Condition])] = &[
     ),
     (&[ConnectionsNearlyExhausted], On::Same, &[NotWritable]),
     (&[ProgramsIncompatible], On::Same, &[NotReplicating]),
+    (&[AgentTooOld], On::Same, &[MemberSilent]),
     (DOWN, On::Primary, OUTAGE),
     (DOWN, On::Standby, FEWER_COPIES),
     (&[NotReplicating, SecondaryNotReady, ReceiveLag, DataDiffers], On::Standby, FEWER_COPIES),
@@ -183,6 +184,13 @@ mod tests {
             "member_silent m3",
             "restart_scheduled m2",
         ];
+        assert_eq!(folded(&found), expected);
+    }
+
+    #[test]
+    fn silence_of_a_refused_member_follows_from_its_release() {
+        let found = [(MemberSilent, "m2"), (MemberSilent, "m3"), (AgentTooOld, "m3")];
+        let expected = ["member_silent m2", "agent_too_old m3", "member_silent m3 < agent_too_old"];
         assert_eq!(folded(&found), expected);
     }
 
