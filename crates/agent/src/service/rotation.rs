@@ -199,18 +199,14 @@ fn check_members(snapshot: &AgentSnapshot) -> Result<(), ActionError> {
             (!runs && !member.database_less() && !member.tags.spare)
                 .then(|| format!("the database of {name} is not running"))
         };
-        record
-            .members
-            .values()
-            .filter_map(problem)
-            .chain(sempre_decide::site::partner(view).err())
-            .collect()
+        record.members.values().filter_map(problem).collect()
     });
     if !record.is_settled() {
         problems.push(format!("the cluster is {}", record.phase.name()));
     }
     if problems.is_empty() {
-        return Ok(());
+        let partner = snapshot.with_view(|view| sempre_decide::site::partner(view).map(drop));
+        return partner.map_err(|why| codes::REFUSED.error(UNCHANGED, why));
     }
     let next = "Every member must take part. Start the missing ones, or remove them with \
                 `sempre remove MEMBER`.";

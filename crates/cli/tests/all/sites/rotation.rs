@@ -34,7 +34,8 @@ fn both_sites_replace_their_secrets_or_neither() {
 
     west.kill_site();
     east.until_field("/site/other/reachable", false);
-    east.refused(&["rotate", "--yes"], "the site west is unreachable");
+    let refusal = east.refused(&["rotate", "--yes"], "the site west is unreachable");
+    assert!(!refusal.contains("sempre remove"), "{refusal}");
     west.run_site();
     west.until_following();
     east.site(&["switchover", "--yes"]);
