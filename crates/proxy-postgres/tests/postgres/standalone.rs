@@ -175,5 +175,5 @@ async fn standalone_router_follows_failover() {
     assert_eq!(tables.borrow().generation, Generation(2));
     router.shutdown().await;
     let error = late.await.unwrap().unwrap_err();
-    assert_eq!(error.code().map(|code| code.code()), Some("57P01"), "{error:?}");
+    assert!(error.is_closed(), "{error:?}");
 }
