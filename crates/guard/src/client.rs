@@ -419,9 +419,10 @@ impl GuardClient {
     }
 }
 
-/// Whether the error means that no guard is listening.
+/// Whether the error means that no guard is listening. A guard that exits resets new connections.
 fn is_not_listening(error: &io::Error) -> bool {
-    matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::ConnectionRefused)
+    use io::ErrorKind::{ConnectionRefused, ConnectionReset, NotFound};
+    matches!(error.kind(), NotFound | ConnectionRefused | ConnectionReset)
 }
 
 fn encode(request: &'static str, line: &ClientLine) -> Result<String, GuardError> {

@@ -353,3 +353,12 @@ async fn stopped_guard_is_reported_and_replaceable() {
     let database = status.postmaster.unwrap().pid;
     until("the database is gone", || !alive(database)).await;
 }
+
+#[tokio::test]
+async fn guard_that_exits_while_a_client_connects_is_replaced() {
+    let home = Home::new();
+    let exiting = std::os::unix::net::UnixListener::bind(home.path().join("guard.sock")).unwrap();
+    let connect = GuardClient::connect_or_spawn(home.path(), home.binary());
+    let (client, ()) = tokio::join!(biased; connect, async { drop(exiting) });
+    assert!(client.unwrap().status().borrow().nothing_runs());
+}
