@@ -31,7 +31,7 @@ use crate::{
 };
 use anyhow::{Context, Result, bail, ensure};
 use async_trait::async_trait;
-use sempre_test_support::process::schedule_as_service;
+use sempre_test_support::process::in_own_session;
 use serde_json::json;
 use std::{
     collections::BTreeMap,
@@ -459,8 +459,10 @@ impl Rig for Cluster {
     async fn start_agent(&mut self, host: &str) -> Result<()> {
         let mut command = self.command(host, &["run"]);
         command.envs(self.preload.iter().map(|library| ("LD_PRELOAD", library)));
-        schedule_as_service(&mut command);
+        in_own_session(&mut command);
         let pid = self.base.spawn(host, &format!("{host}.log"), &mut command)?;
+        // This is the priority of the systemd unit. A kernel without autogroups needs none.
+        let _ = fs::write(format!("/proc/{pid}/autogroup"), "-10");
         self.agents.insert(host.to_owned(), pid);
         Ok(())
     }

@@ -4,10 +4,7 @@
 //! be 0 or -1, which `kill` takes for a group and for all processes. A pidfd names one process, so
 //! the check of the owner still holds when the signal is sent.
 
-use rustix::{
-    fs::{Mode, OFlags},
-    process::{Pid, PidfdFlags, pidfd_open, pidfd_send_signal},
-};
+use rustix::process::{Pid, PidfdFlags, pidfd_open, pidfd_send_signal};
 use std::{
     ffi::OsStr,
     fs, io,
@@ -88,21 +85,14 @@ pub fn signal(pid: i32, signal: Signal) -> io::Result<()> {
     Process::open(pid)?.signal(signal)
 }
 
-/// Gives an agent the share of the CPUs that its systemd unit gives it.
+/// Makes an agent the leader of a session, as systemd and `sempre demo` do.
 ///
 /// With `kernel.sched_autogroup_enabled`, the kernel divides the CPUs among sessions, and each process
 /// of PostgreSQL is one. In the test's session, all agents together would get the share of one such
 /// process, whatever their priority.
-pub fn schedule_as_service(command: &mut Command) -> &mut Command {
-    let enter = || {
-        rustix::process::setsid()?;
-        // Only root may raise the priority. A kernel without such groups needs none.
-        let group = rustix::fs::open(c"/proc/self/autogroup", OFlags::WRONLY, Mode::empty());
-        let _ = group.and_then(|group| rustix::io::write(group, b"-10"));
-        Ok(())
-    };
-    // SAFETY: the closure makes only system calls, and allocates nothing.
-    unsafe { command.pre_exec(enter) }
+pub fn in_own_session(command: &mut Command) -> &mut Command {
+    // SAFETY: the system call takes no argument.
+    unsafe { command.pre_exec(|| Ok(rustix::process::setsid().map(drop)?)) }
 }
 
 #[cfg(test)]
@@ -111,8 +101,8 @@ mod tests {
     use std::process::Stdio;
 
     #[test]
-    fn service_leads_a_session_of_its_own() {
-        let output = schedule_as_service(Command::new("cat").arg("/proc/self/stat")).output();
+    fn agent_leads_a_session_of_its_own() {
+        let output = in_own_session(Command::new("cat").arg("/proc/self/stat")).output();
         let stat = String::from_utf8(output.unwrap().stdout).unwrap();
         let fields: Vec<_> = stat.split(' ').collect();
         assert_eq!(fields[5], fields[0], "{stat}");

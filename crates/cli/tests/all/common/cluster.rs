@@ -296,7 +296,7 @@ impl Cluster {
         let member = self.member_mut(name);
         let log = OpenOptions::new().create(true).append(true).open(&member.log).unwrap();
         member.started = Instant::now();
-        let child = process::schedule_as_service(&mut member.command())
+        let child = process::in_own_session(&mut member.command())
             .args(["run", "--stop-with-input"])
             .args(member.spec.run_options)
             .stdin(Stdio::piped())

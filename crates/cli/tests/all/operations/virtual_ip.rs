@@ -145,7 +145,7 @@ impl Lab {
         command.args(["--reuid=postgres", "--regid=postgres", "--init-groups"]).args(options);
         command.arg(base.root.join("sempre")).env("HOME", &base.root);
         command.arg("--config").arg(base.root.join(format!("{host}.toml"))).arg("run");
-        sempre_test_support::process::schedule_as_service(&mut command);
+        sempre_test_support::process::in_own_session(&mut command);
         base.spawn(host, &format!("{host}.log"), &mut command).map(drop)
     }
 
