@@ -85,7 +85,8 @@ fn pg_ctl(cluster: &Cluster, name: &str, arguments: &[&str]) {
 #[test]
 fn agent_that_does_not_return_ends_in_a_clean_shutdown_and_a_failover() {
     let mut cluster = start(&["m1", "m2", "m3"]);
-    cluster.ok(&["config", "set", "agent_restart_ms=3s"]);
+    // The guard begins no shutdown while the lease lasts, so the hold must be the longer one.
+    cluster.ok(&["config", "set", "agent_restart_ms=10s"]);
     let writer = Writer::start(&cluster.member("m2").read_write(), 0);
     cluster.stop_agent("m1");
     let status = cluster
