@@ -296,6 +296,7 @@ impl Consensus for RaftConsensus {
         }
         // The supervisor must not start another Raft instance.
         self.supervisor.abort();
+        self.running.show_fault("Raft was shut down");
         let store = self.store.clone();
         if let Err(error) = off_thread(move || store.close()).await {
             tracing::warn!(%error, "the store did not close cleanly");

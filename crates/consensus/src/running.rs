@@ -262,8 +262,9 @@ impl Running {
                         self.show_fault("Raft was shut down");
                         return;
                     }
-                    let now = status_of(&metrics.borrow_and_update());
                     self.standing.send_if_modified(|shown| {
+                        // Read under the lock, so that older metrics cannot hide a shutdown.
+                        let now = status_of(&metrics.borrow_and_update());
                         let changed = *shown != now;
                         *shown = now;
                         changed
@@ -357,7 +358,7 @@ impl Running {
         outcome
     }
 
-    fn show_fault(&self, what: &str) {
+    pub fn show_fault(&self, what: &str) {
         self.standing.send_if_modified(|shown| {
             let first = shown.fault.is_none();
             shown.fault.get_or_insert_with(|| what.to_owned());
