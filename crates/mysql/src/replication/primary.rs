@@ -187,9 +187,11 @@ impl Session {
         }
     }
 
-    /// Kills all connections except those of members, the agent and the server itself.
+    /// Kills all connections except those of members, the agent and the server itself. Running
+    /// statements go first, the newest first, because they could get the locks of the others and commit.
     pub async fn disconnect_clients(&mut self) -> Result<()> {
-        self.kill_selected(&format!("SELECT ID {OF_CLIENTS}")).await
+        let clients = format!("SELECT ID {OF_CLIENTS} ORDER BY COMMAND = 'Sleep', TIME");
+        self.kill_selected(&clients).await
     }
 
     /// Makes MariaDB's next shutdown skip the slow flush of dirty pages. The next start recovers
