@@ -147,7 +147,8 @@ pub async fn run(
         events: events_in.clone(),
     }
     .start(&dir);
-    let standalone_routers = service.standalone_routers.clone();
+    let drain_acks = Arc::new(DrainAcks::new(snapshot, table, service.standalone_routers.clone()));
+    tasks.spawn(service.clone().report_open_work(drain_acks.clone()));
     let control_loop = ControlLoop {
         state,
         member_identity: me.clone(),
@@ -158,7 +159,7 @@ pub async fn run(
         events: events_in,
         snapshot: snapshot_in,
         table: table_in,
-        drain_acks: Arc::new(DrainAcks { snapshot, table, standalone_routers }),
+        drain_acks,
         warm_up,
         work: Default::default(),
     };
@@ -520,7 +521,6 @@ fn start_tasks(
     tasks.spawn(service.tie_breaker.clone().run(events.clone()));
     tasks.spawn(service.clone().follow_rotations());
     tasks.spawn(service.clone().report_starts());
-    tasks.spawn(service.clone().report_open_work());
     tasks.spawn(service.clone().report_left_out_commits());
     tasks.spawn(service.clone().expire_rolling_restarts());
     tasks.spawn(service.clone().end_abandoned_backups());

@@ -5,18 +5,22 @@ use sempre_model::{
     MemberId,
     command::Change,
     drain::{
-        DOUBLINGS_MAX, DrainChange, DrainReport, OpenWork, Patience, PauseTerms, PendingDrain,
-        REFUSAL_ADVICE, name_sessions,
+        DOUBLINGS_MAX, DrainChange, DrainReport, OpenWork, PAUSES_MAX, Patience, PauseTerms,
+        PendingDrain, REFUSAL_ADVICE, name_sessions,
     },
     operation::{Kind, OperationChange},
 };
-use std::collections::BTreeMap;
+use std::{cmp::Reverse, collections::BTreeMap};
 
 /// The number of pauses that a switchover with [`Patience::Brief`] may end without a demotion.
 const BRIEF_POSTPONEMENTS_MAX: u32 = 1;
 /// After each of these times without a good moment, the forecast counts on a pause that is twice as
 /// long, ms. Overlapping transactions that outlast the first pause leave no such moment.
 const DOUBLES_AFTER_MS: [u64; DOUBLINGS_MAX as usize] = [5_000, 20_000];
+/// The obstacle after a sample that failed or was late.
+pub const UNLISTED: &str = "the server's sessions could not be listed";
+/// The obstacle while [`Deadline`] keeps the last pause.
+const LAST_PAUSE: &str = "one pause is left, and is kept until the end of switchover_wait_ms";
 
 /// What the members report about a pending change.
 enum Findings {
@@ -106,6 +110,64 @@ pub(crate) fn refuse_restart(view: &LeaderView, _: &mut Reasons) -> Option<Chang
     Some(Change::Operation(OperationChange::End { id: pending.attempt.operation, failure }))
 }
 
+/// Names the work that forbids a server's stop at the end of a pause, the oldest first.
+///
+/// `last` is the present sample, and `earlier` one from after the routers' acknowledgements. Each is
+/// `None` if it failed. Only direct clients begin transactions between the two, and they might never
+/// stop. The sessions in `long` have older work, which `earlier` may lack.
+pub fn obstacles(
+    earlier: Option<&[OpenWork]>,
+    last: Option<&[OpenWork]>,
+    long: &[u32],
+) -> Vec<String> {
+    let Some(last) = last else { return vec![UNLISTED.to_owned()] };
+    let is_obstacle = |work: &OpenWork| {
+        work.transaction.is_none()
+            || long.contains(&work.id)
+            || earlier.is_none_or(|all| all.iter().any(|it| work.continues(it)))
+    };
+    let mut found: Vec<&OpenWork> =
+        last.iter().filter(|work| !work.is_exempt && is_obstacle(work)).collect();
+    // The key of a transaction begins with its start time.
+    found.sort_by_key(|work| work.transaction.clone());
+    found.into_iter().map(OpenWork::summary).collect()
+}
+
+/// Measures for how long one operation has waited for a member's findings.
+#[derive(Debug, Default)]
+pub struct Deadline {
+    waited_ms: u64,
+    checked_at: Option<Millis>,
+}
+
+impl Deadline {
+    /// Completes the report of the member `me`, which was collected during the time `began..now`.
+    ///
+    /// The cluster state refuses a switchover whose last pause fails. So that pause is kept until
+    /// the deadline.
+    pub fn complete(
+        &mut self,
+        report: &mut DrainReport,
+        pending: &PendingDrain,
+        me: &MemberId,
+        (began, now): (Millis, Millis),
+    ) {
+        let checked_at = self.checked_at.replace(now);
+        if pending.attempt.postponed > 0 {
+            // The pauses count too.
+            self.waited_ms += now.saturating_sub(checked_at.unwrap_or(began));
+        } else if !report.blockers.is_empty() {
+            self.waited_ms += now.saturating_sub(began);
+        }
+        let is_due = self.waited_ms >= pending.wait_ms;
+        let is_last = pending.attempt.postponed + 1 >= PAUSES_MAX;
+        if is_last && !is_due && pending.server == *me && report.blockers.is_empty() {
+            report.blockers.push(LAST_PAUSE.to_owned());
+        }
+        report.is_overdue = is_due && !report.blockers.is_empty();
+    }
+}
+
 /// Follows a server's transactions through the samples of one operation.
 #[derive(Debug, Default)]
 pub struct Transactions {
@@ -125,7 +187,8 @@ impl Transactions {
         self.first_sample = None;
     }
 
-    /// Takes a sample, and returns the work that is not likely to end within `pause_ms`.
+    /// Takes a sample, and returns the work that is not likely to end within `pause_ms`, the oldest
+    /// first. Young transactions are left out while there is an old one, or a session lock.
     pub fn unfinished<'a>(
         &mut self,
         sample: &'a [OpenWork],
@@ -156,7 +219,16 @@ impl Transactions {
                 None => *since > first_sample && age <= pause_ms,
             }
         };
-        sample.iter().filter(|work| !work.is_exempt && !ends_soon(work)).collect()
+        let age = |work: &OpenWork| {
+            self.open.get(&work.id).map_or(u64::MAX, |(_, since)| now.saturating_sub(*since))
+        };
+        let mut found: Vec<&OpenWork> =
+            sample.iter().filter(|work| !work.is_exempt && !ends_soon(work)).collect();
+        if found.iter().any(|work| age(work) > pause_ms) {
+            found.retain(|work| age(work) > pause_ms);
+        }
+        found.sort_by_key(|work| (Reverse(age(work)), work.transaction.clone()));
+        found
     }
 }
 
@@ -185,6 +257,66 @@ mod tests {
 
     fn open(id: u32, key: String) -> OpenWork {
         OpenWork { id, transaction: Some(key), ..OpenWork::default() }
+    }
+
+    #[test]
+    fn wait_names_the_oldest_transactions_and_not_the_young_ones() {
+        let mut seen = Transactions::default();
+        for (now, keys, expected, why) in [
+            (0, ["12:00:09", "12:00:05", "12:00:01"], vec![3, 2, 1], "all ages are unknown"),
+            (2_000, ["12:00:09", "12:00:05", "12:00:01"], vec![3, 2, 1], "all are old"),
+            (2_100, ["12:00:11", "12:00:05", "12:00:01"], vec![3, 2], "the first is young"),
+            (2_200, ["12:00:11", "12:00:12", "12:00:12"], vec![1, 2, 3], "all may be long again"),
+        ] {
+            let sample: Vec<OpenWork> =
+                keys.into_iter().zip(1..).map(|(key, id)| open(id, key.to_owned())).collect();
+            let found = seen.unfinished(&sample, 1_000, now);
+            let ids: Vec<u32> = found.iter().map(|work| work.id).collect();
+            assert_eq!(ids, expected, "{why}");
+        }
+    }
+
+    #[test]
+    fn server_stops_only_if_a_sample_shows_that_the_earlier_work_has_ended() {
+        let (first, second) = (open(1, "a".into()), open(1, "b".into()));
+        let lock = OpenWork { transaction: None, ..first.clone() };
+        let exempt = OpenWork { is_exempt: true, ..first.clone() };
+        let one = |work: &OpenWork| Some(vec![work.clone()]);
+        let empty = || Some(Vec::<OpenWork>::new());
+        for (earlier, last, long, stops, why) in [
+            (one(&first), empty(), None, true, "the transaction has ended"),
+            (one(&first), one(&first), None, false, "the transaction continues"),
+            (one(&first), one(&second), None, true, "a direct client has begun the next one"),
+            (one(&first), one(&lock), None, false, "the session keeps a lock"),
+            (one(&exempt), one(&exempt), None, true, "the session is exempt"),
+            (empty(), one(&first), Some(1_u32), false, "the statement was too young to be listed"),
+            (None, one(&second), None, false, "the earlier sample failed"),
+            (empty(), None, None, false, "the last sample failed"),
+        ] {
+            let found = obstacles(earlier.as_deref(), last.as_deref(), long.as_slice());
+            assert_eq!(found.is_empty(), stops, "{why}");
+        }
+    }
+
+    #[test]
+    fn last_pause_is_kept_until_the_whole_wait_has_passed() {
+        let me = MemberId::new("a").unwrap();
+        let mut deadline = Deadline::default();
+        for (now, postponed, has_work, expected, why) in [
+            (90_000, 0, true, (true, false), "the time without a finding does not count"),
+            (100_000, 1, false, (false, false), "the second pause may begin"),
+            (123_000, PAUSES_MAX - 1, false, (true, false), "33 s have passed"),
+            (150_000, PAUSES_MAX - 1, false, (false, false), "the last pause may begin"),
+            (150_100, PAUSES_MAX - 1, true, (true, true), "the work has outlasted the wait"),
+        ] {
+            let attempt = sempre_model::drain::Attempt { operation: 1, postponed };
+            let pending =
+                PendingDrain { attempt, server: me.clone(), is_restart: false, wait_ms: 60_000 };
+            let blockers = Vec::from_iter(has_work.then(|| "backend 7".to_owned()));
+            let mut report = DrainReport { blockers, ..DrainReport::default() };
+            deadline.complete(&mut report, &pending, &me, (now - 100, now));
+            assert_eq!((!report.blockers.is_empty(), report.is_overdue), expected, "{why}");
+        }
     }
 
     #[test]

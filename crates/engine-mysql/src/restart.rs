@@ -12,18 +12,30 @@ use tokio::time::timeout;
 
 /// The time for the last commits to end. The server is killed if they do not.
 const QUIET_TIMEOUT: Duration = Duration::from_secs(5);
+/// The wait for read-only mode, which a running write delays. Clients are held meanwhile.
+const READ_ONLY_TIMEOUT: Duration = Duration::from_secs(1);
 /// A shutdown may make no progress for this long. MySQL sleeps for up to 15 s during it.
 const STALL_LIMIT: Duration = Duration::from_secs(20);
 
 impl MysqlJob {
     pub(crate) async fn restart_with_standbys(&mut self) -> Result<Outcome> {
-        if let Some(mut session) = self.save_buffer_pool().await {
+        let session = self.save_buffer_pool().await;
+        if !self.drain_for_restart().await {
+            return Ok(self.postponed());
+        }
+        let is_primary = self.server.runs_primary();
+        if is_primary && self.server.instance.flavour() == Flavour::Mariadb {
+            // The shutdown ends one session after another. None may commit with the locks of another.
+            self.update(|applied| applied.admitted = false)?;
+            if !matches!(timeout(READ_ONLY_TIMEOUT, self.admit(false)).await, Ok(Ok(()))) {
+                tracing::warn!("could not set read-only mode before the shutdown");
+            }
+        }
+        if let Some(mut session) = session {
             // Clients wait for a primary, whose shutdown is slow while standbys are connected.
-            let is_primary = self.server.runs_primary();
             let is_slow =
                 is_primary && !session.connected_members().await.is_ok_and(|all| all.is_empty());
             if !is_slow || self.changes_release(&mut session).await {
-                self.drain_for_restart().await;
                 self.update(|applied| applied.admitted = false)?;
                 let quiet =
                     timeout(QUIET_TIMEOUT, self.end_commits(&mut session, is_primary)).await;
@@ -32,20 +44,22 @@ impl MysqlJob {
                 }
             }
         }
-        self.restart().await
+        self.stop_for_restart().await
     }
 
     pub(crate) async fn restart_in_group(&mut self) -> Result<Outcome> {
         self.wait_for_expulsion().await;
         let session = self.save_buffer_pool().await;
-        self.drain_for_restart().await;
+        if !self.drain_for_restart().await {
+            return Ok(self.postponed());
+        }
         if let Some(mut session) = session
             && self.changes_release(&mut session).await
         {
             self.shut_down_cleanly().await?;
         }
         self.stop_in_group(false).await?;
-        self.restart().await
+        self.stop_for_restart().await
     }
 
     /// Makes a running MySQL server write the list of its cached pages, which its next start loads.

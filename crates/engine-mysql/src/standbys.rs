@@ -3,6 +3,7 @@
 mod applying;
 mod cascade;
 mod catch_up;
+mod drain;
 mod outside_run;
 mod rejoin;
 mod site;
@@ -20,7 +21,7 @@ use applying::APPLY_INTERVAL;
 use rejoin::is_not_applied;
 use sempre_api::codes;
 use sempre_decide::member::Step;
-use sempre_engine::{DRAIN_QUIET_FOR, DRAIN_USUAL_ACK_TIME, GUARD_TIMEOUT, Outcome, disk};
+use sempre_engine::{GUARD_TIMEOUT, Outcome, disk};
 use sempre_guard::StopMode;
 use sempre_member::Applied;
 use sempre_model::{
@@ -28,7 +29,7 @@ use sempre_model::{
     cluster_state::{Fenced, Phase},
     command::Change,
 };
-use sempre_mysql::{Busy, Recovery, ReplicationState, Session, Settings, Upstream};
+use sempre_mysql::{Recovery, ReplicationState, Session, Settings, Upstream};
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -459,8 +460,10 @@ impl MysqlJob {
         let data = self.server.dir.data();
         let began = Instant::now();
         let drain = async {
-            let mut session = self.server.session().await?;
-            self.drain(&mut session, began).await
+            match self.server.session().await {
+                Ok(mut session) => self.drain(&mut session, began).await,
+                Err(error) => self.postpone_or_fail(error).await,
+            }
         };
         // On a full disk the server waits for space in the middle of a commit. That blocks all
         // later statements, and its own shutdown.
@@ -515,47 +518,6 @@ impl MysqlJob {
         if self.verify_target(has_caught_up).await {
             session.skip_shutdown_flush().await?;
         }
-        Ok(true)
-    }
-
-    /// Waits until no transaction runs, at most for the pause from when the demotion `began`.
-    /// Returns false if the switchover was postponed.
-    pub(crate) async fn wait_until_idle(
-        &self,
-        session: &mut Session,
-        began: Instant,
-    ) -> Result<bool> {
-        let limit = Duration::from_millis(self.record.pause_ms());
-        let ran_events = self.stop_scheduler(session).await?;
-        let mut outcome = Ok(());
-        let drain = async {
-            // Routers keep sending statements until they learn of the demotion.
-            let mostly = DRAIN_USUAL_ACK_TIME - DRAIN_QUIET_FOR + self.distant_ack_time();
-            while began.elapsed() < mostly.min(limit) && !self.routers_acknowledged() {
-                sleep(POLL / 5).await;
-            }
-            let (mut quiet, mut busy) = (Instant::now(), Busy::default());
-            while began.elapsed() < limit {
-                match busy.look(session).await {
-                    Ok(true) => quiet = Instant::now(),
-                    Ok(false) if quiet.elapsed() >= DRAIN_QUIET_FOR => return true,
-                    Ok(false) => {}
-                    Err(error) => {
-                        outcome = Err(error);
-                        break;
-                    }
-                }
-                sleep((POLL / 2).min(DRAIN_QUIET_FOR.saturating_sub(quiet.elapsed()))).await;
-            }
-            false
-        };
-        if !self.pause().supervise(drain).await {
-            if ran_events {
-                self.server.scheduler.resume();
-            }
-            return Ok(false);
-        }
-        outcome?;
         Ok(true)
     }
 

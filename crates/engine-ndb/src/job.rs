@@ -13,8 +13,7 @@ use sempre_decide::{
     ndb::member::Step as NdbStep,
 };
 use sempre_engine::{
-    DRAIN_QUIET_FOR, DRAIN_USUAL_ACK_TIME, Job, JobContext, Outcome, Program,
-    member_settings::Parameters,
+    DRAIN_QUIET_FOR, Job, JobContext, Outcome, Program, member_settings::Parameters,
 };
 use sempre_fs_util::run_blocking;
 use sempre_guard::StopMode;
@@ -202,8 +201,7 @@ impl NdbJob<'_> {
         let (mut busy_at, limit) =
             (began, Duration::from_millis(self.context.record.policy.drain_timeout_ms));
         while began.elapsed() < limit && busy_at.elapsed() < DRAIN_QUIET_FOR {
-            let may_get_more =
-                began.elapsed() < DRAIN_USUAL_ACK_TIME && !self.context.routers_acknowledged();
+            let may_get_more = !self.context.routers_acknowledged();
             if may_get_more || session.query(BUSY_CLIENTS).await?.value() != "0" {
                 busy_at = Instant::now();
             }

@@ -451,6 +451,8 @@ impl PostgresJob {
                     tracing::warn!(%error, "could not disconnect a delayed standby");
                 }
             }
+        } else if !self.pause().continues_undrained().await {
+            return Ok(self.done());
         }
         let closed = Applied { admitted: false, ..self.applied.clone() };
         // The state is written during the shutdown, so it delays no client. On this thread, the

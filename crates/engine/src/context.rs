@@ -5,7 +5,7 @@ mod pause;
 mod repair;
 mod stop;
 
-pub use pause::Pause;
+pub use pause::{Drained, Pause};
 
 use crate::{AgentSnapshot, GUARD_TIMEOUT, Host, Instance, Job, Outcome};
 use anyhow::{Context, Result, bail};
@@ -32,6 +32,9 @@ pub const DRAIN_USUAL_ACK_TIME: Duration = Duration::from_millis(60);
 /// long, the remaining clients are idle or not routed, and can be disconnected.
 pub const DRAIN_QUIET_FOR: Duration = Duration::from_millis(20);
 
+/// Replaces [`DRAIN_QUIET_FOR`] after late acknowledgements, because a starved machine also starts
+/// its statements late. InnoDB refreshes its list of transactions within this time.
+const DRAIN_SLOW_QUIET_FOR: Duration = Duration::from_millis(150);
 /// The additional time that the routers of another site get to acknowledge a demotion.
 const DRAIN_SITE_ACK_TIME: Duration = Duration::from_millis(500);
 
@@ -213,6 +216,16 @@ impl JobContext {
         self.record.pair().map_or(Duration::ZERO, |_| DRAIN_SITE_ACK_TIME)
     }
 
+    /// The time after which the routers' last statements have started, if the acknowledgements took
+    /// `ack_time`.
+    pub fn quiet_time(&self, ack_time: Duration) -> Duration {
+        let is_late = ack_time > DRAIN_USUAL_ACK_TIME + self.distant_ack_time();
+        match is_late && self.record.postponable.is_some() {
+            true => DRAIN_SLOW_QUIET_FOR,
+            false => DRAIN_QUIET_FOR,
+        }
+    }
+
     /// Has the guard start a server on the data directory.
     pub async fn start_program(&self, server: Program, lease: Option<Lease>) -> Result<()> {
         self.host.refuse_taken_port()?;
@@ -237,9 +250,21 @@ impl JobContext {
         Ok(())
     }
 
-    /// Stops the server for a requested restart. The rule table starts it again.
+    /// Drains and stops the server for a requested restart. The rule table starts it again.
     pub async fn restart(&mut self) -> Result<Outcome> {
-        self.drain_for_restart().await;
+        if !self.drain_for_restart().await {
+            return Ok(self.postponed());
+        }
+        self.stop_for_restart().await
+    }
+
+    /// The outcome of a restart that has left the server running.
+    pub fn postponed(&self) -> Outcome {
+        Outcome { is_postponed: true, ..self.done() }
+    }
+
+    /// The part of [`Self::restart`] that follows the drain.
+    pub async fn stop_for_restart(&mut self) -> Result<Outcome> {
         self.update(|applied| applied.admitted = false)?;
         self.stop(StopMode::Fast).await?;
         let data = Some(self.instance.inspect().await);

@@ -33,8 +33,8 @@ pub mod upgrade;
 pub mod validate;
 
 pub use context::{
-    DRAIN_QUIET_FOR, DRAIN_USUAL_ACK_TIME, JobContext, JobInputs, Pause, Program, Progress,
-    Propose, execute, last_copy::request_scrub,
+    DRAIN_QUIET_FOR, DRAIN_USUAL_ACK_TIME, Drained, JobContext, JobInputs, Pause, Program,
+    Progress, Propose, execute, last_copy::request_scrub,
 };
 pub use driver::{Driver, Registry, RestoredCluster, StoredParameter};
 pub use failure::failure_of;

@@ -8,10 +8,11 @@ use std::{
     sync::{Arc, Mutex},
 };
 
-/// The most routers that are tracked. At this limit, no table counts as acknowledged by all.
+/// The most routers that are tracked. Further ones are treated like direct clients.
 const ROUTERS_MAX: usize = 1_000;
-/// A router that has not polled for this long is gone, ms. A poll lasts at most 5 s.
-const GONE_AFTER_MS: u64 = 6_000;
+/// A router that has not polled for this long is gone, ms. A poll lasts at most 5 s, and a starved
+/// router begins the next one late.
+const GONE_AFTER_MS: u64 = 15_000;
 
 /// The standalone routers that poll this member.
 #[derive(Clone, Default)]
@@ -46,12 +47,12 @@ impl StandaloneRouters {
         }
     }
 
-    /// Whether all live routers have applied table `version` or a newer one.
-    pub fn all_acknowledged(&self, version: u64, now: Millis) -> bool {
+    /// The ID of each router that is not gone, and the version of the table that it has applied.
+    pub fn versions(&self, now: Millis) -> Vec<(u64, u64)> {
         let known = locked(&self.0);
-        let tables = &known.tables;
-        let gone = |at: Millis| now.saturating_sub(at) >= GONE_AFTER_MS;
-        tables.len() < ROUTERS_MAX && tables.values().all(|(has, at)| *has >= version || gone(*at))
+        let live =
+            known.tables.iter().filter(|(_, (_, at))| now.saturating_sub(*at) < GONE_AFTER_MS);
+        live.map(|(router, (version, _))| (*router, *version)).collect()
     }
 }
 
@@ -60,30 +61,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn table_is_acknowledged_once_every_live_router_polls_past_it() {
+    fn router_has_the_version_of_its_last_poll_until_it_is_gone() {
         let standalone_routers = StandaloneRouters::default();
-        assert!(standalone_routers.all_acknowledged(7, 0), "there are no routers");
+        assert!(standalone_routers.versions(0).is_empty());
         standalone_routers.acknowledge(1, 6, 1_000);
         standalone_routers.acknowledge(2, 6, 1_000);
         standalone_routers.acknowledge(1, 7, 1_006);
-        // The same router polls over another network.
-        standalone_routers.acknowledge(1, 7, 1_007);
-        assert!(!standalone_routers.all_acknowledged(7, 1_010));
-        standalone_routers.acknowledge(2, 8, 1_011);
-        assert!(standalone_routers.all_acknowledged(7, 1_011));
-        assert!(!standalone_routers.all_acknowledged(8, 1_011));
+        assert_eq!(standalone_routers.versions(1_010), [(1, 7), (2, 6)]);
         // The first router stops polling.
         standalone_routers.acknowledge(2, 8, 5_000);
-        assert!(standalone_routers.all_acknowledged(8, 1_007 + GONE_AFTER_MS));
+        assert_eq!(standalone_routers.versions(1_006 + GONE_AFTER_MS), [(2, 8)]);
     }
 
     #[test]
-    fn table_is_not_acknowledged_at_the_router_limit() {
+    fn routers_above_the_limit_are_not_tracked() {
         let standalone_routers = StandaloneRouters::default();
-        (1..ROUTERS_MAX as u64).for_each(|router| standalone_routers.acknowledge(router, 7, 0));
-        assert!(standalone_routers.all_acknowledged(7, 0));
-        (0..2).for_each(|more| standalone_routers.acknowledge(u64::MAX - more, 7, 0));
-        assert!(!standalone_routers.all_acknowledged(7, 0));
-        assert_eq!(locked(&standalone_routers.0).tables.len(), ROUTERS_MAX);
+        (0..=ROUTERS_MAX as u64).for_each(|router| standalone_routers.acknowledge(router, 7, 0));
+        assert_eq!(standalone_routers.versions(0).len(), ROUTERS_MAX);
     }
 }

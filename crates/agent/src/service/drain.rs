@@ -1,12 +1,21 @@
 //! Reports the work that a pending switchover, or a step of a rolling restart, would interrupt.
 
 use super::Service;
-use crate::event::Event;
+use crate::{
+    event::Event,
+    routing::drain_acks::{DrainAcks, Versions},
+};
 use sempre_api::{Backend, ClientView};
-use sempre_decide::{Millis, drain::Transactions};
+use sempre_decide::{
+    Millis,
+    drain::{Deadline, Transactions, UNLISTED},
+};
 use sempre_engine::Hint;
 use sempre_member::clock;
-use sempre_model::drain::{Attempt, DrainReport, OpenWork, PendingDrain};
+use sempre_model::{
+    drain::{Attempt, DrainReport, OpenWork, PendingDrain},
+    observation::ProcessState,
+};
 use std::{sync::Arc, time::Duration};
 use tokio::time::{sleep, timeout};
 
@@ -15,7 +24,7 @@ use tokio::time::{sleep, timeout};
 const INTERVAL: Duration = Duration::from_millis(120);
 /// A sample that found nothing serves for this long, ms. The pause usually begins within that time.
 const CLEAR_FOR_MS: u64 = 2_000;
-/// The time limit of a sample. If it fails, the pause still protects the transactions.
+/// The time limit of a sample. The change waits while samples fail.
 const SAMPLE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The interval between checkpoints during a wait, so that the shutdown stays short, ms.
 const CHECKPOINT_INTERVAL_MS: u64 = 10_000;
@@ -30,8 +39,9 @@ const EXEMPT_MAX: usize = 64;
 #[derive(Default)]
 struct Watch {
     transactions: Transactions,
-    /// The time for which this member has reported blockers, ms.
-    blocked_ms: u64,
+    deadline: Deadline,
+    /// What the routers must confirm before the pause. A dead one then holds no client.
+    due: Versions,
     /// Until when the last sample of the server serves.
     clear_until: Millis,
     checkpoint_at: Millis,
@@ -39,7 +49,7 @@ struct Watch {
 
 impl Service {
     /// Runs until the agent stops.
-    pub async fn report_open_work(self: Arc<Self>) {
+    pub(crate) async fn report_open_work(self: Arc<Self>, drain_acks: Arc<DrainAcks>) {
         let (mut watch, mut attempt) = (Watch::default(), Attempt::default());
         let mut known = DrainReport::default();
         loop {
@@ -53,8 +63,14 @@ impl Service {
                 } else if earlier != attempt {
                     watch.transactions.resume();
                 }
+                if earlier != attempt {
+                    watch.due = drain_acks.versions();
+                }
                 report.attempt = pending.attempt;
-                if pending.server == self.host.config.name && pending.wait_ms > 0 {
+                let me = &self.host.config.name;
+                let has_database = self.record().member(me).is_some_and(|it| !it.database_less());
+                let watches_server = pending.server == *me && pending.wait_ms > 0 && has_database;
+                if watches_server {
                     match known.attempt == pending.attempt && began < watch.clear_until {
                         true => report.exempt.clone_from(&known.exempt),
                         false => self.sample_server(&pending, &mut watch, &mut report).await,
@@ -62,10 +78,10 @@ impl Service {
                 }
                 sleep(INTERVAL).await;
                 self.add_routed_sessions(&pending, &mut report);
-                if !report.blockers.is_empty() {
-                    watch.blocked_ms += clock::now_ms().saturating_sub(began);
-                    report.is_overdue = watch.blocked_ms >= pending.wait_ms;
+                if watches_server && let Some(router) = drain_acks.awaited(watch.due) {
+                    report.blockers.push(router.summary());
                 }
+                watch.deadline.complete(&mut report, &pending, me, (began, clock::now_ms()));
                 let shorten =
                     |text: &String| text.chars().take(BLOCKER_CHARACTERS_MAX).collect::<String>();
                 report.blockers = report.blockers.iter().take(BLOCKERS_MAX).map(shorten).collect();
@@ -88,7 +104,18 @@ impl Service {
     ) {
         let Some(instance) = self.instance.clone() else { return };
         let sample = timeout(SAMPLE_TIMEOUT, instance.open_work()).await;
-        let sample: Vec<OpenWork> = sample.ok().and_then(Result::ok).unwrap_or_default();
+        let Ok(Ok(sample)) = sample else {
+            // A server that starts or stops has no work that a wait could save.
+            let has_sessions = self.snapshot.borrow().with_view(|view| {
+                let database = view.database(&pending.server);
+                database.is_some_and(|it| {
+                    matches!(it.process, ProcessState::Running | ProcessState::Hung)
+                })
+            });
+            report.blockers.extend(has_sessions.then(|| UNLISTED.to_owned()));
+            watch.clear_until = 0;
+            return;
+        };
         let (now, pause_ms) = (clock::now_ms(), self.record().policy.drain_timeout_ms);
         let unfinished = watch.transactions.unfinished(&sample, pause_ms, now);
         report.blockers = unfinished.into_iter().map(OpenWork::summary).collect();

@@ -37,6 +37,8 @@ pub struct Outcome {
     pub settings_written: Option<u64>,
     /// The checkpoint before a demotion is complete.
     pub hand_over_ready: bool,
+    /// The restart has left the server running, because clients were at work. It is due again.
+    pub is_postponed: bool,
     /// The history is compatible with the upstream's.
     pub checked: bool,
     /// Parameters that wait for a restart.

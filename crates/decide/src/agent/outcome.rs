@@ -43,7 +43,7 @@ impl State {
 
     /// Applies the outcome of `job`. Returns the changes to propose under the name [`STEP_DONE`].
     pub fn job_succeeded(&mut self, job: &Job, done: Outcome, now: Millis) -> Vec<Change> {
-        self.after_job(job, true, now);
+        self.after_job(job, !done.is_postponed, now);
         self.forget_replaced_data(job);
         if let Some(applied) = done.applied {
             if applied.sync != self.applied.sync || applied.sync_since.is_none() {
@@ -151,7 +151,7 @@ impl State {
     }
 
     /// The effects that a job has even if it failed.
-    fn after_job(&mut self, job: &Job, is_ok: bool, now: Millis) {
+    fn after_job(&mut self, job: &Job, is_complete: bool, now: Millis) {
         if *job == Job::Bootstrap {
             // The outcome needs time to appear in the cluster state.
             self.retry_at = now + 1_000;
@@ -184,7 +184,7 @@ impl State {
             // The restart was requested, so the database starts even in a paused cluster.
             self.crashed_at = None;
             let request = self.record.restarts.get(&self.me).copied();
-            self.restarted_for = request.filter(|_| is_ok);
+            self.restarted_for = request.filter(|_| is_complete);
         }
         if let Job::DisconnectStandby { member, .. } = job
             && let Some(cut) = self.report.database.downstreams.get_mut(member)

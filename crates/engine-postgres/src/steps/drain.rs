@@ -2,13 +2,13 @@
 //! transactions. Other clients get time to finish their work.
 
 use super::{POLL, PostgresJob};
-use sempre_engine::{DRAIN_QUIET_FOR, DRAIN_USUAL_ACK_TIME};
+use sempre_engine::{DRAIN_QUIET_FOR, DRAIN_USUAL_ACK_TIME, Drained};
 use sempre_member::Applied;
 use sempre_postgres::{ServerRole, Session};
 use std::time::{Duration, SystemTime};
 use tokio::time::{Instant, sleep};
 
-/// A router that does not acknowledge the demotion is assumed to know of it after this time.
+/// After this time, a forced demotion assumes that all routers know of it.
 const DRAIN_ACK_TIMEOUT: Duration = Duration::from_millis(200);
 /// New connections are refused if draining takes longer than this.
 const DRAIN_CLOSED_AFTER: Duration = Duration::from_millis(500);
@@ -19,6 +19,8 @@ struct Sample {
     since_start: Duration,
     /// The time since a client was last busy.
     quiet: Duration,
+    /// The demotion can be postponed, and a router may still begin a transaction.
+    awaits_router: bool,
     /// All routers have acknowledged. Only work that began before that counts as busy.
     all_acknowledged: bool,
     /// How long that took. A router may need as long to read the state of a session whose last
@@ -36,14 +38,15 @@ impl Sample {
         let acknowledged = self.all_acknowledged && !self.leaving && self.quiet >= self.round_trip
             || self.since_start >= DRAIN_USUAL_ACK_TIME && self.quiet >= DRAIN_QUIET_FOR
             || self.since_start >= DRAIN_ACK_TIMEOUT;
-        self.busy == 0 && (self.clients == 0 || acknowledged)
+        self.busy == 0 && !self.awaits_router && (self.clients == 0 || acknowledged)
     }
 }
 
 impl PostgresJob {
-    /// Waits for the clients, at most for the pause from when the demotion `began`. Returns whether
-    /// they have finished.
-    pub(crate) async fn drain(&mut self, session: &Session, began: Instant) -> bool {
+    /// Waits for the clients, at most for the pause from when the demotion `began`.
+    pub(crate) async fn drain(&mut self, session: &Session, began: Instant) -> Drained {
+        let may_postpone = self.record.postponable.is_some();
+        let mut has_second_round = may_postpone;
         let limit = Duration::from_millis(self.record.pause_ms());
         let (mut quiet, mut last) = (began, 0);
         // When all routers had acknowledged, by the local clock, and a slightly later time by the
@@ -53,17 +56,20 @@ impl PostgresJob {
             if acknowledged.is_none() && self.routers_acknowledged() {
                 acknowledged = Some(Instant::now());
             }
-            if before.is_none() && acknowledged.is_some_and(|at| at.elapsed() >= DRAIN_QUIET_FOR) {
+            if before.is_none()
+                && acknowledged.is_some_and(|at| at.elapsed() >= self.quiet_time(at - began))
+            {
                 before = session.clock().await.ok();
             }
-            // A failed query is no reason to wait.
-            let (clients, busy) = session.client_counts(before).await.unwrap_or_default();
+            let Ok((clients, busy)) = session.client_counts(before).await else { break };
+            let may_get_more = acknowledged.is_none() || clients > 0 && before.is_none();
             if busy > 0 {
                 quiet = Instant::now();
             }
             let sample = Sample {
                 since_start: began.elapsed().saturating_sub(self.distant_ack_time()),
                 quiet: quiet.elapsed(),
+                awaits_router: may_postpone && may_get_more,
                 all_acknowledged: before.is_some(),
                 round_trip: acknowledged.map_or(Duration::ZERO, |at| at - began),
                 clients,
@@ -72,17 +78,31 @@ impl PostgresJob {
             };
             let ms = began.elapsed().as_millis();
             if sample.is_drained() {
+                let rest = if clients == 0 { Ok(Vec::new()) } else { session.open_work().await };
+                let Ok(rest) = rest else { break };
+                // Between its transactions, a schema migration holds only an advisory lock.
+                let holders = rest.iter().filter(|it| !it.is_exempt && it.transaction.is_none());
+                let long: Vec<u32> = holders.map(|it| it.id).collect();
+                if may_postpone && !long.is_empty() {
+                    return Drained::Unfinished { long };
+                }
+                // A starved backend starts a router's statement late, and so looks like a direct one.
+                if has_second_round && rest.iter().any(|it| !it.is_exempt) {
+                    (has_second_round, before) = (false, None);
+                    continue;
+                }
                 tracing::info!(
                     clients,
                     ms,
                     all_acknowledged = sample.all_acknowledged,
                     "clients are drained"
                 );
-                return true;
+                let interrupted = rest.iter().filter(|it| it.transaction.is_some()).count();
+                return Drained::Finished { interrupted };
             }
             last = clients;
             // A primary that may resume keeps accepting direct connections.
-            if sample.since_start >= DRAIN_CLOSED_AFTER && self.record.postponable.is_none() {
+            if sample.since_start >= DRAIN_CLOSED_AFTER && !may_postpone {
                 self.refuse_new_clients().await;
             }
             if began.elapsed() + POLL >= limit {
@@ -90,7 +110,7 @@ impl PostgresJob {
             }
             sleep(POLL / 2).await;
         }
-        false
+        Drained::Unfinished { long: Vec::new() }
     }
 
     /// Refuses new connections while the last clients finish. This is not done at the start of the
@@ -125,6 +145,7 @@ mod tests {
         Sample {
             since_start: 30 * MS,
             quiet: 30 * MS,
+            awaits_router: false,
             all_acknowledged: false,
             round_trip: 5 * MS,
             clients: 1,
@@ -168,6 +189,16 @@ mod tests {
                 "the acknowledgement timeout has passed",
                 true,
                 Sample { since_start: 200 * MS, quiet: MS, ..sample() },
+            ),
+            (
+                "a late router counts as busy",
+                false,
+                Sample { since_start: 900 * MS, awaits_router: true, ..sample() },
+            ),
+            (
+                "a late router may still connect",
+                false,
+                Sample { clients: 0, awaits_router: true, ..sample() },
             ),
             (
                 "a client is still busy",

@@ -18,21 +18,19 @@ const DRAIN_POLL: Duration = Duration::from_millis(10);
 impl JobContext {
     /// Gives routed sessions `drain_timeout_ms` to leave a server that is about to be restarted. A
     /// change of primary ends the wait, because it may need this member. The clients of a replica
-    /// set retry on their own.
-    pub async fn drain_for_restart(&self) {
+    /// set retry on their own. Returns false if the restart is postponed.
+    pub async fn drain_for_restart(&self) -> bool {
         let began = Instant::now();
         let limit = Duration::from_millis(self.record.policy.drain_timeout_ms);
         let may_wait = || {
             !self.record.topology().clients_find_primary()
-                && self.host.record().phase == Phase::Serving
+                && self.host.record().is_settled()
                 && !self.host.guard.status().borrow().nothing_runs()
         };
         while began.elapsed() < limit && may_wait() {
             sleep(DRAIN_POLL).await;
         }
-        if may_wait() {
-            self.finish_rolling_drain(began, may_wait).await;
-        }
+        self.finish_rolling_drain(may_wait).await
     }
 
     /// Stops the database, and waits until all its processes have exited. A clean shutdown that is

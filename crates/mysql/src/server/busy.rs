@@ -32,20 +32,26 @@ const EXEMPT: &str = "COALESCE(trx_rows_modified, 0) = 0 AND (\
     COALESCE(p.INFO, '') LIKE 'SELECT /*!40001 SQL_NO_CACHE */%' \
     OR CAST(p.USER AS BINARY) IN (SELECT CAST(User AS BINARY) FROM mysql.user \
       WHERE Insert_priv = 'N' AND 'Y' IN (Process_priv, Repl_slave_priv, Repl_client_priv)))";
+/// A statement that may copy a table. It commits transactions of its own, so its text identifies it.
+const REBUILDS: &str = "LEFT(p.INFO, 500) REGEXP \
+    '(?i)(^|[*]/)[[:space:]]*(ALTER|OPTIMIZE|CREATE +([a-z]+ +)?INDEX)[[:space:]]'";
 
 impl Session {
-    /// The clients that are in a transaction, or in a statement that began before this second.
+    /// The clients that are in a transaction, rebuild a table, or are in a statement that began before
+    /// this second.
     pub async fn open_work(&mut self) -> Result<Vec<OpenWork>> {
         // A transaction gets its ID at its first write. Until then it shows 0, or an address above 2^48.
         let id = "IF(trx_id BETWEEN 1 AND 281474976710655, CONCAT(' ', trx_id, '.'), '')";
         let query = format!(
             "SELECT p.ID, CONCAT(p.USER, '@', COALESCE(p.DB, ''), ' from ', p.HOST), \
-               COALESCE(CONCAT(trx_started, {id}), CONCAT('', CRC32(p.INFO)), 'statement'), \
+               COALESCE(IF({REBUILDS}, NULL, CONCAT(trx_started, {id})), \
+                 CONCAT('', CRC32(p.INFO)), 'statement'), \
                {EXEMPT} \
              FROM (SELECT ID, USER, DB, HOST, COMMAND, TIME, INFO {OF_CLIENTS}) p \
              LEFT JOIN information_schema.INNODB_TRX \
                ON trx_mysql_thread_id = p.ID AND trx_autocommit_non_locking = 0 \
-             WHERE trx_id IS NOT NULL OR p.COMMAND IN ('Query', 'Execute', 'Bulk_execute') AND p.TIME > 0 \
+             WHERE trx_id IS NOT NULL OR p.COMMAND IN ('Query', 'Execute', 'Bulk_execute') \
+               AND (p.TIME > 0 OR {REBUILDS}) \
              ORDER BY p.ID"
         );
         let rows = query_transactions(self, &query).await?.rows.into_iter();
@@ -60,6 +66,7 @@ pub struct Busy {
     /// The connections that had an open transaction at the time `listed`.
     open: BTreeSet<String>,
     listed: Option<Instant>,
+    long: Vec<u32>,
 }
 
 impl Busy {
@@ -72,10 +79,21 @@ impl Busy {
             self.open = found.rows.into_iter().filter_map(|mut row| row.pop()?).collect();
             self.listed = Some(Instant::now());
         }
-        let clients = session.query(&format!("SELECT ID, COMMAND <> 'Sleep' {OF_CLIENTS}")).await?;
-        Ok(clients.rows.iter().any(|client| match client.as_slice() {
-            [Some(id), runs] => runs.as_deref() == Some("1") || self.open.contains(id),
-            _ => false,
-        }))
+        let clients = format!("SELECT ID, COMMAND <> 'Sleep', TIME > 0 {OF_CLIENTS}");
+        let clients = session.query(&clients).await?;
+        self.long.clear();
+        let mut is_busy = false;
+        for [id, runs, is_long] in clients.texts::<3>() {
+            is_busy |= runs == "1" || self.open.contains(&id);
+            if runs == "1" && is_long == "1" {
+                self.long.extend(id.parse::<u32>().ok());
+            }
+        }
+        Ok(is_busy)
+    }
+
+    /// The connections whose statement, at the last look, had begun in an earlier second.
+    pub fn long_statements(self) -> Vec<u32> {
+        self.long
     }
 }

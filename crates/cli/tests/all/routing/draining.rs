@@ -1,9 +1,13 @@
 //! The wait of a switchover for transactions, and for sessions that cannot migrate.
 
 use crate::common::{
-    cluster::{Cluster, data, query},
+    base_port,
+    cluster::{Cluster, data, dsn, query, signal},
+    until,
     writer::connect,
 };
+use nix::{sys::signal::Signal, unistd::Pid};
+use std::time::{Duration, Instant};
 use tokio_postgres::{Client, error::SqlState};
 
 async fn begins(address: &str, row: i32) -> Client {
@@ -105,4 +109,45 @@ fn clients_resume_when_a_transaction_outlasts_the_pause() {
     run(&report, "begin");
     let result = cluster.json(&["restart", "--rolling", "--force"]);
     assert_eq!(result["affected"]["transactions"], 1, "{result}");
+}
+
+#[test]
+fn stopped_router_delays_a_switchover_and_does_not_prevent_it() {
+    let cluster = Cluster::start(vec![data("m1"), data("m2")], &[]);
+    let port = base_port();
+    let router = cluster.start_router(port, &[]);
+    let address = dsn(&cluster.member("m1").address, port);
+    until("it leads to the primary", || query(&address, "select 1").ok());
+    query(&address, "create table t (a int)").unwrap();
+    let (pid, stopped) = (Pid::from_raw(router.0.id().try_into().unwrap()), Instant::now());
+    signal(pid, Signal::SIGSTOP);
+    let result = cluster.switchover(&["--to", "m2"]);
+    assert!(result.contains("transactions interrupted: 0"), "{result}");
+    let began_ms = cluster.operation("switchover")["began_unix_ms"].as_u64().unwrap();
+    let changed_ms = cluster.last_change()["at_unix_ms"].as_u64().unwrap();
+    // The agent also forgets a router 10 s after its last poll has ended.
+    let is_forgotten = stopped.elapsed() >= Duration::from_secs(10);
+    assert!(changed_ms >= began_ms + 5_000 || is_forgotten, "the router did not count as busy");
+    signal(pid, Signal::SIGCONT);
+    until("it leads to the new primary", || query(&address, "insert into t values (1)").ok());
+}
+
+#[test]
+fn rolling_restart_is_postponed_when_a_transaction_outlasts_its_drain() {
+    let cluster = Cluster::start(vec![data("m1"), data("m2")], &["drain_timeout_ms=5s"]);
+    let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().unwrap();
+    let report = runtime.block_on(connect(&cluster.member("m2").direct()));
+    let run = |text: &str| runtime.block_on(report.batch_execute(text)).unwrap();
+    // The transaction of a dump does not delay the beginning of the drain.
+    run("set application_name = pg_dump");
+    run("begin");
+    std::thread::scope(|scope| {
+        let restart = scope.spawn(|| cluster.json(&["restart", "--rolling"]));
+        cluster.until_field("/members/1/busy", "restarting");
+        run("set application_name = report");
+        cluster.until_logged("m2", "postponing the restart");
+        run("commit");
+        let result = restart.join().unwrap();
+        assert_eq!(result["affected"]["transactions"], 0, "{result}");
+    });
 }
