@@ -207,6 +207,7 @@ impl Session<'_> {
         &mut self,
         link: &mut ServerConnection,
     ) -> Result<(), ConnectError> {
+        let checked = self.check_unread_code(link).await;
         // Clients with different names use the same connections.
         let own = self.parameters.get(b"application_name").unwrap_or_default().to_vec();
         let is_own = link.client == self.activity.number() && self.lease.was_last(link.info.number);
@@ -224,7 +225,10 @@ impl Session<'_> {
             link.known.assign(self.state.settings());
         }
         let statements = if self.renames() { &none } else { self.tracker.statements() };
-        let restored = state.restore(first, statements, link).await;
+        let restored = match checked {
+            Ok(()) => state.restore(first, statements, link).await,
+            Err(error) => Err(error),
+        };
         if let Err(RestoreError::Exchange(ExchangeError::Terminated(message))) = &restored {
             link.termination.clone_from(message);
         }
@@ -232,7 +236,9 @@ impl Session<'_> {
             RestoreError::Exchange(_) | RestoreError::First => {
                 ConnectError::Retry(error.to_string())
             }
-            RestoreError::Refused(_) => ConnectError::Error(migration_error(&format!("{error}."))),
+            RestoreError::Refused(_) | RestoreError::Unread(_) => {
+                ConnectError::Error(migration_error(&format!("{error}.")))
+            }
         })?;
         for (name, value) in restored.parameters {
             link.parameters.set(&name, &value);

@@ -141,6 +141,9 @@ impl Session<'_> {
         self.replay.recording.add_request(&Piece::Whole(query));
         self.replay.buffer();
         self.send_as(Originator::Client, &ahead);
+        if self.note_statement() {
+            self.changes.code.add_text(string(body));
+        }
         if self.tracker.pending().any(|pending| pending.text.hints.any(Hints::CALLS)) {
             self.read_text(string(body), &[], true);
         }

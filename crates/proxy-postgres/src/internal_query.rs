@@ -10,7 +10,7 @@ use crate::{
 use sempre_wire::pg::{
     Scanner, Side,
     listeners::ANNOUNCE,
-    state::{ROUTINES_QUERY, STATE_QUERY},
+    state::{ROUTINES_QUERY, STATE_QUERY, VERSION_QUERY},
     track::{Originator, Tracker},
     write,
 };
@@ -68,17 +68,29 @@ pub(crate) fn query_rules(link: &mut ServerConnection, tracker: &mut Tracker) {
     track(tracker, Originator::Proxy, &link.out[start..]);
 }
 
-/// Queries the session state. `names` is an array of settings to read by name. With a `version`,
-/// the database's routines are also read if they have changed.
+/// What a state query also reads about the stored code of the database.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum CodeCheck {
+    Nothing,
+    Version,
+    Sources,
+}
+
+/// Queries the session state. `names` is an array of settings to read by name.
 pub(crate) fn query_state(
     link: &mut ServerConnection,
     tracker: &mut Tracker,
     names: &str,
-    version: Option<&String>,
+    check: CodeCheck,
 ) {
-    if let Some(version) = version {
-        let prepare = !std::mem::replace(&mut link.state_prepared[0], true);
-        ask(link, tracker, ROUTINES, prepare.then_some(ROUTINES_QUERY), Some(version), End::Flush);
+    match check {
+        CodeCheck::Nothing => {}
+        CodeCheck::Version => {
+            let prepare = !std::mem::replace(&mut link.state_prepared[0], true);
+            ask(link, tracker, ROUTINES, prepare.then_some(VERSION_QUERY), None, End::Flush);
+        }
+        // Every use of this name prepares it again.
+        CodeCheck::Sources => ask(link, tracker, BARRIER, Some(ROUTINES_QUERY), None, End::Flush),
     }
     let prepare = !std::mem::replace(&mut link.state_prepared[1], true);
     ask(link, tracker, STATE, prepare.then_some(STATE_QUERY), Some(names), End::Sync);

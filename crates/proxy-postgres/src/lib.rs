@@ -77,6 +77,7 @@ mod split;
 mod startup;
 mod state_checks;
 mod termination;
+mod unread_code;
 mod warm_up;
 
 use access::Abilities;

@@ -112,6 +112,16 @@ impl SavedState {
         self.snapshot.as_ref()?.setting(name)
     }
 
+    /// Whether the state has ever been read.
+    pub fn was_read(&self) -> bool {
+        self.snapshot.is_some()
+    }
+
+    /// The `PREPARE` statements of the session.
+    pub fn prepared_texts(&self) -> impl Iterator<Item = &[u8]> {
+        self.snapshot.iter().flat_map(|snapshot| snapshot.prepared_texts())
+    }
+
     /// Whether the session listens for notifications.
     pub fn listens(&self) -> bool {
         self.snapshot.as_ref().is_some_and(|snapshot| snapshot.listens())
@@ -194,6 +204,17 @@ impl SavedState {
 impl Session<'_> {
     /// Describes the state that cannot be restored on another connection, if there is any.
     pub(crate) fn migration_blocker(&self) -> Option<String> {
+        // A session that shares its connections gives such state up after each transaction.
+        let possible =
+            self.changes.code.state().or(self.state.effects.possible).filter(|_| !self.lends());
+        match (self.known_blocker(), possible) {
+            (Some(known), Some(possible)) => Some(format!("{known}, and possibly {possible}")),
+            (known, possible) => known.or(possible.map(str::to_owned)),
+        }
+    }
+
+    /// Like [`Self::migration_blocker`], without the state that code only may have left.
+    pub(crate) fn known_blocker(&self) -> Option<String> {
         match self.tracker.statements().incomplete() {
             true => Some("more or longer prepared statements than the router can store".into()),
             false => self.unrestorable(),
@@ -259,4 +280,7 @@ pub(crate) enum RestoreError {
     First,
     #[error("the new server refuses to restore {0}")]
     Refused(String),
+    /// The state that stored code may have left on the lost server.
+    #[error("the session may have {0}")]
+    Unread(String),
 }

@@ -9,15 +9,19 @@
 //!
 //! The statements with which pools test their connections do not count ([`is_ping`]).
 //!
-//! State that only triggers, views, operators or C functions created is therefore lost if the
-//! server fails before the client has been idle for that long.
+//! [`crate::unread_code`] decides about a session whose server fails before such a read.
 
-use crate::{from_client::string, internal_query, session::Session};
+use crate::{
+    from_client::string,
+    internal_query::{self, CodeCheck},
+    session::Session,
+    unread_code::UnreadCode,
+};
 use sempre_wire::pg::{
     BindNames, ErrorResponse, Fields, Parse,
     frontend::bind_parameters,
     sqlstate,
-    state::{Effects, RoutineRows, Snapshot},
+    state::{Effects, RoutineRows, Routines, Snapshot},
     track::{Hints, Text, Verb},
     write,
 };
@@ -31,6 +35,7 @@ const PING_MAX: usize = 64;
 struct StateQuery {
     snapshot: Box<Snapshot>,
     routines: RoutineRows,
+    check: CodeCheck,
     /// The version of the routines whose settings are queried.
     version: String,
     /// The server's error.
@@ -56,9 +61,15 @@ pub(crate) struct StateChanges {
     /// The parts of a long query that have arrived so far.
     long_text: Option<Vec<u8>>,
     query: Option<Box<StateQuery>>,
+    pub code: UnreadCode,
 }
 
 impl StateChanges {
+    /// `routines` is the stored code as the session's pool knows it.
+    pub fn at_login(routines: &Routines) -> Self {
+        Self { code: UnreadCode::at_login(routines), ..Self::default() }
+    }
+
     /// The kinds of state that may have changed.
     pub fn hints(&self) -> Hints {
         self.touched
@@ -99,10 +110,15 @@ impl StateChanges {
     /// Forgets the function calls of in-flight statements, after their server was lost.
     pub fn cancel_warm_up_requests(&mut self) {
         (self.lasting, self.check, self.long_text) = (false, false, None);
+        self.code.server_lost();
     }
 
     pub fn has_run_code(&self) -> bool {
         self.has_run_code
+    }
+
+    pub fn request_routine_check(&mut self) {
+        self.check = true;
     }
 
     pub fn is_routine_check_due(&self) -> bool {
@@ -168,6 +184,17 @@ impl Session<'_> {
     /// Analyzes a statement that is sent to the server, if it may change the session state.
     pub(crate) fn read_statement(&mut self, tag: u8, body: &[u8]) {
         let Some(text) = self.text_of(tag, body) else { return };
+        if self.note_statement() {
+            if text.verb == Verb::Execute {
+                self.note_execute();
+            }
+            if self.changes.code.needs_text() {
+                let mut code = std::mem::take(&mut self.changes.code);
+                let sql = if tag == b'Q' { Some(string(body)) } else { self.bound_text(body) };
+                code.add_text(sql.unwrap_or_default());
+                self.changes.code = code;
+            }
+        }
         if text.hints.any(Hints::SELF_COMMITS) {
             let sql = if tag == b'Q' { Some(string(body)) } else { self.bound_text(body) };
             crate::rules::definition_sent(sql.unwrap_or_default());
@@ -199,6 +226,7 @@ impl Session<'_> {
 
     /// Analyzes the text of a statement. `calls`: it is a query or a write that calls functions.
     pub(crate) fn read_text(&mut self, text: &[u8], parameters: &[Option<&[u8]>], calls: bool) {
+        let stays = self.changes.has_run_code && self.can_check_state();
         let effects = &mut self.state.effects;
         let before = std::mem::take(&mut effects.called);
         effects.lasting = false;
@@ -206,6 +234,9 @@ impl Session<'_> {
         let (routines, check) = self.pool.pool.routines_to_check();
         self.changes.lasting |= routines.any_lasting(&effects.called) || calls && effects.lasting;
         self.changes.check |= check;
+        if stays {
+            self.changes.code.add_calls(&routines, &effects.called);
+        }
         let exports = effects.called.contains("pg_export_snapshot");
         effects.add_called(before);
         if exports {
@@ -246,13 +277,27 @@ impl Session<'_> {
 
     /// Sends the state query. For `awaited`, see [`StateQuery`].
     pub(crate) fn query_state(&mut self, awaited: bool) {
+        if self.link.is_none() {
+            return;
+        }
+        // A plain SET does not wait for the functions to be checked.
+        let is_due = std::mem::take(&mut self.changes.check)
+            || !awaited
+            || self.changes.touched.any(Hints::ANYTHING);
+        let check = match is_due {
+            false => CodeCheck::Nothing,
+            true if self.pool.pool.routines().version.is_empty() => CodeCheck::Sources,
+            true => CodeCheck::Version,
+        };
+        self.send_state_query(awaited, check);
+    }
+
+    fn send_state_query(&mut self, awaited: bool, check: CodeCheck) {
         let Some(link) = &mut self.link else { return };
         let touched = std::mem::take(&mut self.changes.touched);
         self.changes.has_run_code = false;
+        self.changes.code.query_sent();
         let routines = self.pool.pool.routines();
-        // A plain SET does not wait for the functions to be checked.
-        let check =
-            std::mem::take(&mut self.changes.check) || !awaited || touched.any(Hints::ANYTHING);
         let version = routines.version.clone();
         let names = Effects::array(self.state.effects.settings.union(&routines.settings));
         self.key.guard(true);
@@ -261,11 +306,12 @@ impl Session<'_> {
         if self.state.listens() && self.proxy.shared.table.borrow().warm.is_some() {
             internal_query::announce_listener(link, &mut self.tracker);
         }
-        internal_query::query_state(link, &mut self.tracker, &names, check.then_some(&version));
+        internal_query::query_state(link, &mut self.tracker, &names, check);
         let (snapshot, routines) = Default::default();
         self.changes.query = Some(Box::new(StateQuery {
             snapshot,
             routines,
+            check,
             version,
             failed: None,
             awaited,
@@ -299,20 +345,44 @@ impl Session<'_> {
         query.awaited
     }
 
-    /// Applies the result of the state query. Returns false if the query is repeated, because more
-    /// settings must be read.
+    /// Takes what a state query has read about the stored code. The query asked for the settings of
+    /// `version`. Returns the check with which the query should be repeated.
+    fn take_code(
+        &mut self,
+        rows: RoutineRows,
+        check: CodeCheck,
+        version: &str,
+    ) -> Option<CodeCheck> {
+        let known = self.pool.pool.routines();
+        if rows.version()? != known.version {
+            if check != CodeCheck::Sources {
+                return Some(CodeCheck::Sources);
+            }
+            self.pool.pool.set_routines(rows.finish());
+        }
+        let current = self.pool.pool.routines();
+        if !self.split.on_standby() {
+            self.changes.code.check(&current, &self.state.effects.called);
+        }
+        let is_complete = current.settings.is_empty()
+            || known.version == version && current.settings.is_subset(&known.settings);
+        (!is_complete).then_some(CodeCheck::Nothing)
+    }
+
+    /// Applies the result of the state query. Returns false if the query is repeated, because the
+    /// stored code or more settings must be read.
     fn take_state(&mut self, query: StateQuery) -> bool {
-        let StateQuery { snapshot, routines, version, failed, awaited, touched } = query;
-        if let Some(routines) = routines.finish(&version).filter(|_| failed.is_none()) {
-            let known = self.pool.pool.routines();
-            let is_complete = routines.settings.is_empty()
-                || known.version == version && routines.settings.is_subset(&known.settings);
-            self.pool.pool.set_routines(routines);
-            // A waiting client may have sent more messages meanwhile.
-            if !is_complete && self.tracker.is_idle() && self.client.is_request_complete() {
-                self.changes.touched |= touched;
-                self.query_state(awaited);
-                return false;
+        let StateQuery { snapshot, routines, check, version, failed, awaited, touched } = query;
+        if failed.is_none() {
+            match self.take_code(routines, check, &version) {
+                None => self.changes.code.state_read(),
+                Some(check) if self.tracker.is_idle() && self.client.is_request_complete() => {
+                    self.changes.touched |= touched;
+                    self.send_state_query(awaited, check);
+                    return false;
+                }
+                // A waiting client has sent more messages meanwhile. Another query follows them.
+                Some(_) => (self.changes.check, self.changes.has_run_code) = (true, true),
             }
         }
         let revision = self.state.revision();

@@ -128,6 +128,8 @@ pub(crate) struct Pool {
     epoch: AtomicU64,
     /// The effects of the database's functions on sessions, and the time of the last check.
     routines: Mutex<(Arc<Routines>, Instant)>,
+    /// When a session that had lost its server last checked them.
+    pub checked_after_loss: tokio::sync::Mutex<Option<Instant>>,
     pub counts: info::Counts,
 }
 
@@ -431,6 +433,7 @@ impl Pool {
             coming: AtomicUsize::new(0),
             epoch: AtomicU64::new(0),
             routines: Mutex::new((Arc::default(), Instant::now())),
+            checked_after_loss: tokio::sync::Mutex::default(),
             counts: info::Counts::default(),
         }
     }

@@ -77,7 +77,7 @@ impl<'a> Session<'a> {
             secret: Secret::None,
             parameters: ReportedParameters::default(),
             state: SavedState::default(),
-            changes: StateChanges::default(),
+            changes: StateChanges::at_login(&pool.pool.routines()),
             transaction: Transaction::default(),
             converted: None,
             key,

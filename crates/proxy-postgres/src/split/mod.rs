@@ -277,7 +277,7 @@ impl Session<'_> {
         // Any state change of the transaction was read before the client received ReadyForQuery.
         let blocker = match self.tracker.is_desynchronized() || self.changes.any() {
             true => Some("state changes that could not be read".to_owned()),
-            false => self.migration_blocker(),
+            false => self.known_blocker(),
         };
         if let Some(blocker) = blocker {
             let why = format!("On a standby, the session has {blocker}.");

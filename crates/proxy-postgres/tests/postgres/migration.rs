@@ -70,7 +70,7 @@ const RESTORED: &[&str] = &[
     "do $$ begin set app.block = {n}; perform set_config('extra_float_digits', '0', false); end $$",
     "select tenant('{n}')",
     "select outer_tenant('outer {n}')",
-    "select harmless(), for_transaction('app.' || 'unlisted')",
+    "select harmless()",
     "call prepares()",
     "prepare p (int) as select $1 + {n}",
     "prepare q as select * from t",
@@ -110,6 +110,7 @@ const REFUSED: &[(&str, &str, &str)] = &[
     ("set seed = 0.{n}", "select 1", "seed"),
     ("load 'auto_explain'", "select 1 from pg_settings where name ~ '^auto_ex'", "LOAD"),
     ("select put('computed', '{n}')", "select 1", "name was computed"),
+    ("select for_transaction('app.' || 'unlisted')", "select 1", "name was computed"),
     ("select parsed_put('computed')", "select 1", "name was computed"),
 ];
 

@@ -182,3 +182,110 @@ async fn a_server_lost_while_an_idle_session_reads_its_state_does_not_end_the_se
     moves_to(&routed, &pair.new);
     assert_eq!(answer.await.unwrap(), "new");
 }
+
+/// Stored code that changes a session, and code that does not.
+const STORED_CODE: &str = "
+    create table jobs (a int); create table plain (a int); create table log (a int);
+    create function locks() returns trigger language plpgsql as
+        $$ begin perform pg_try_advisory_lock(new.a); return new; end $$;
+    create trigger locks before insert on jobs for each row execute function locks();
+    create function logs() returns trigger language plpgsql as $$
+        declare command text := format('insert into %I values ($1)', 'log');
+        begin execute command using new.a; return new; end $$;
+    create trigger logs before insert on plain for each row execute function logs();
+    create view locking as select pg_try_advisory_lock(74);
+    create view outer_view as select * from locking;
+    create table defaulted (a text default set_config('app.made', '1', false));
+    create view computing as select set_config('app.' || current_user, '1', false);
+    create function choose(key text) returns void language plpgsql as $$
+        declare command text := format('SET app.%I = 1', key); begin execute command; end $$;
+    create function runs(command text) returns void language plpgsql as
+        $$ begin execute command; end $$";
+
+/// Runs a statement in an open transaction, in which the router cannot read the state.
+async fn run_unread(client: &Client, sql: &str) {
+    run(client, "begin").await;
+    run(client, sql).await;
+}
+
+/// Asserts that the session ends by its next statement, with an error that names the lost state.
+async fn ends_when_used(client: &Client, connection: JoinHandle<Result<(), Error>>, left: &str) {
+    loop {
+        let Err(error) = client.batch_execute("rollback; select 2").await else {
+            panic!("the session continues without {left}");
+        };
+        match error.as_db_error() {
+            Some(error) if error.code() == &SqlState::T_R_SERIALIZATION_FAILURE => {}
+            Some(error) => return assert!(error.detail().unwrap().contains(left), "{error:?}"),
+            None => return ends(connection, left).await,
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn crash_ends_only_sessions_whose_unread_code_may_have_left_state() {
+    let server = Server::new("only");
+    run(&direct(&server).await, STORED_CODE).await;
+    for is_code_known in [false, true] {
+        for (statement, left) in [
+            ("insert into jobs values (1)", Some("\"jobs\"")),
+            ("table outer_view", Some("\"outer_view\"")),
+            ("insert into defaulted default values", Some("\"defaulted\"")),
+            ("insert into plain values (1)", None),
+            ("table jobs", None),
+        ] {
+            let routed = Routed::proxy(table(1, Some(server.target())));
+            let (client, connection) = connect(&routed.plain()).await.unwrap();
+            if is_code_known {
+                run(&client, "do 'begin end'").await;
+            }
+            run_unread(&client, statement).await;
+            moves_to(&routed, &server);
+            match left {
+                Some(left) => ends_when_used(&client, connection, left).await,
+                None => {
+                    run(&client, "rollback").await;
+                    assert_eq!(server_of(&client).await, "only", "{statement}");
+                }
+            }
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn switchover_ends_a_session_whose_code_computes_a_setting() {
+    let server = Server::new("only");
+    run(&direct(&server).await, STORED_CODE).await;
+    for (statement, left) in [
+        ("select choose('tenant')", "name was computed"),
+        ("table computing", "name was computed"),
+        ("select runs('set app.tenant = 1')", "command was computed"),
+    ] {
+        let routed = Routed::proxy(table(1, Some(server.target())));
+        let (client, connection) = connect(&routed.plain()).await.unwrap();
+        run(&client, statement).await;
+        routed.change(|table| table.draining = true);
+        ends(connection, left).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn crash_ends_a_session_whose_code_or_defaults_changed_after_the_last_check() {
+    let server = Server::new("only");
+    let admin = direct(&server).await;
+    run(&admin, STORED_CODE).await;
+    let trigger = "create trigger late before insert on log for each row execute function locks()";
+    for (change, left) in
+        [("alter role all set work_mem = '7MB'", "defaults"), (trigger, "\"log\"")]
+    {
+        let routed = Routed::proxy(table(1, Some(server.target())));
+        let (first, _connection) = connect(&routed.plain()).await.unwrap();
+        run(&first, "do 'begin end'").await;
+        let (client, connection) = connect(&routed.plain()).await.unwrap();
+        run(&client, "begin").await;
+        run(&admin, change).await;
+        run(&client, "insert into log values (2)").await;
+        moves_to(&routed, &server);
+        ends_when_used(&client, connection, left).await;
+    }
+}

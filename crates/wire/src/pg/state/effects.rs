@@ -1,6 +1,9 @@
 //! Finds session state that the server does not report in the text of a statement or function.
 
-use super::tokens::{Token, tokens};
+use super::{
+    dynamic,
+    tokens::{Token, tokens},
+};
 use std::collections::BTreeSet;
 
 /// The names of settings, and those of functions, that are kept.
@@ -11,6 +14,8 @@ const NAME_MAX: usize = 255;
 const DEPTH_MAX: usize = 3;
 
 const COMPUTED: &str = "a setting whose name was computed";
+const EMPTIED: &str = "the empty value of a local setting whose name was computed";
+const DYNAMIC: &str = "the effects of an EXECUTE whose command was computed";
 const TOO_MANY: &str = "more than 1000 custom settings";
 const SEED: &str = "a seed for random()";
 const LIBRARY: &str = "a library loaded with LOAD";
@@ -38,6 +43,9 @@ pub struct Effects {
     pub session_settings: BTreeSet<String>,
     /// State that cannot be read from the server.
     pub unreadable: BTreeSet<&'static str>,
+    /// State that cannot be read either, and that rarely matters. It prevents a migration, but not
+    /// the sharing of a connection.
+    pub possible: Option<&'static str>,
     /// The words that were followed by a parenthesis, which include all functions called.
     pub called: BTreeSet<String>,
     /// Whether state may have changed beyond the end of the transaction.
@@ -48,14 +56,28 @@ pub struct Effects {
 struct Source<'a> {
     tokens: Vec<Token<'a>>,
     parameters: &'a [Option<&'a [u8]>],
-    /// It is the content of a string that a function executes, and may be incomplete.
-    is_dynamic: bool,
+    origin: Origin,
+}
+
+/// Where a text comes from.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Origin {
+    Client,
+    /// The body of a routine or of `DO`.
+    Routine,
+    /// A command that a routine executes, with `%` for its computed parts.
+    Dynamic,
 }
 
 impl Effects {
     /// Reads a statement that runs with these parameters.
     pub fn read(&mut self, text: &[u8], parameters: &[Option<&[u8]>]) {
-        self.scan(&String::from_utf8_lossy(text), parameters, 0, false);
+        self.scan(&String::from_utf8_lossy(text), parameters, 0, Origin::Client);
+    }
+
+    /// Reads the body of a routine.
+    pub(super) fn read_routine(&mut self, source: &str) {
+        self.scan(source, &[], 0, Origin::Routine);
     }
 
     /// The session ran DISCARD ALL.
@@ -75,20 +97,26 @@ impl Effects {
         format!("{{{}}}", names.map(String::as_str).collect::<Vec<_>>().join(","))
     }
 
-    fn scan(&mut self, text: &str, parameters: &[Option<&[u8]>], depth: usize, is_dynamic: bool) {
-        let source = Source { tokens: tokens(text), parameters, is_dynamic };
+    fn scan(&mut self, text: &str, parameters: &[Option<&[u8]>], depth: usize, origin: Origin) {
+        let source = Source { tokens: tokens(text), parameters, origin };
         let all = &source.tokens;
-        // The first word of the current statement, and whether EXECUTE came in it.
-        let (mut verb, mut executes) = (None, false);
+        // The first word of the current statement.
+        let mut verb = None;
         for (at, token) in all.iter().enumerate() {
             let rest = &all[at + 1..];
             match token {
-                Token::Sign(';') => (verb, executes) = (None, false),
-                Token::String(body) if depth < DEPTH_MAX && (executes || verb == Some("do")) => {
-                    self.scan(body, &[], depth + 1, executes);
+                Token::Sign(';') => verb = None,
+                Token::String(body) if depth < DEPTH_MAX && verb == Some("do") => {
+                    self.scan(body, &[], depth + 1, Origin::Routine);
                 }
                 Token::Word(word) => {
-                    executes |= word == "execute";
+                    let before = all[..at].last().and_then(Token::word);
+                    if word == "execute"
+                        && origin == Origin::Routine
+                        && (verb.is_none() || matches!(before, Some("query" | "in" | "for")))
+                    {
+                        self.execute(rest, all, depth);
+                    }
                     if rest.first() == Some(&Token::Sign('(')) {
                         self.call(word, &rest[1..], &source);
                     }
@@ -107,6 +135,18 @@ impl Effects {
                 }
                 _ => {}
             }
+        }
+    }
+
+    /// Reads the commands of PL/pgSQL's `EXECUTE`.
+    fn execute(&mut self, expression: &[Token<'_>], routine: &[Token<'_>], depth: usize) {
+        let Some(commands) = dynamic::commands(expression, routine).filter(|_| depth < DEPTH_MAX)
+        else {
+            self.possible = Some(DYNAMIC);
+            return;
+        };
+        for command in &commands {
+            self.scan(command, &[], depth + 1, Origin::Dynamic);
         }
     }
 
@@ -145,7 +185,8 @@ impl Effects {
             || name.ends_with('.')
             || name.contains('.') && { matches!(rest.first(), None | Some(Token::Sign('%'))) };
         // `&` continues the prefix of a Unicode identifier.
-        let is_unknown = source.is_dynamic && is_cut || rest.first() == Some(&Token::Sign('&'));
+        let is_unknown =
+            source.origin == Origin::Dynamic && is_cut || rest.first() == Some(&Token::Sign('&'));
         self.setting((!is_unknown).then_some(&name), is_local);
     }
 
@@ -184,7 +225,7 @@ impl Effects {
             Some(name) if self.settings.len() < NAMES_MAX => {
                 self.settings.insert(name.clone());
             }
-            _ if is_local => {}
+            _ if is_local => self.possible = Some(EMPTIED),
             Some(_) => self.cannot_read(TOO_MANY),
             None => self.cannot_read(COMPUTED),
         }
@@ -320,6 +361,33 @@ mod tests {
     }
 
     #[test]
+    fn commands_of_execute_are_followed_through_variables() {
+        for (source, unreadable, possible) in [
+            ("declare c text := format('SET app.%I = %L', k, v); begin execute c; end", true, None),
+            ("begin c := 'set '; c := c || k || ' = 1'; execute c; end", true, None),
+            ("begin select 'set app.' || k || ' = 1' into c; execute c; end", true, None),
+            ("begin execute 'update ' || t || ' set ' || k || ' = 1'; end", false, None),
+            ("declare q text; begin q = 'select 1'; return query execute q; end", false, None),
+            ("begin grant execute on function f to public; end", false, None),
+            ("begin execute command; end", false, Some(DYNAMIC)),
+            ("begin execute format('%s 1', verb); end", false, Some(DYNAMIC)),
+            ("begin c := 'select 1'; select v into c from t; execute c; end", false, Some(DYNAMIC)),
+            (
+                "begin for r in select c from t loop execute r.c; end loop; end",
+                false,
+                Some(DYNAMIC),
+            ),
+            ("begin perform set_config(k, 'x', true); end", false, Some(EMPTIED)),
+        ] {
+            let mut effects = Effects::default();
+            effects.read_routine(source);
+            assert_eq!(effects.unreadable.contains(COMPUTED), unreadable, "{source}");
+            assert_eq!(effects.possible, possible, "{source}");
+        }
+        assert_eq!(read("execute prepared(1)", &[]).possible, None);
+    }
+
+    #[test]
     fn only_effects_beyond_the_transaction_are_lasting() {
         for (text, lasting) in [
             ("perform pg_advisory_lock(1)", true),
@@ -331,7 +399,7 @@ mod tests {
             ("set local work_mem = 64", false),
             ("begin set work_mem = 64", true),
             ("update t set a = 1", false),
-            ("execute 'listen x'", true),
+            ("do $$ begin execute 'listen x'; end $$", true),
         ] {
             assert_eq!(read(text, &[]).lasting, lasting, "{text}");
         }

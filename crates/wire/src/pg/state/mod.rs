@@ -2,11 +2,12 @@
 //!
 //! [`Snapshot`] is what the server reports. The server cannot list custom settings (`app.user`) and
 //! does not show some other state, such as the seed of `random()`. [`Effects`] finds those in the
-//! text of statements, and [`Routines`] in the source of the database's functions.
+//! text of statements, and [`Routines`] in the database's stored code.
 //!
 //! Transaction replay uses the same lexer: [`References`] lists what statements may use, and
 //! [`KeySource`] recognizes those that return generated values.
 
+mod dynamic;
 mod effects;
 mod key_source;
 mod references;
@@ -17,5 +18,5 @@ mod tokens;
 pub use effects::Effects;
 pub use key_source::{Insert, KeySource};
 pub use references::{Exclusion, Language, References};
-pub use routines::{ROUTINES_QUERY, RoutineRows, Routines};
+pub use routines::{ROUTINES_QUERY, RoutineRows, Routines, Suspicion, VERSION_QUERY};
 pub use snapshot::{STATE_QUERY, Snapshot};

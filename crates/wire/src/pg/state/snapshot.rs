@@ -137,6 +137,11 @@ impl Snapshot {
         !self.channels.is_empty()
     }
 
+    /// The `PREPARE` statements of the session.
+    pub fn prepared_texts(&self) -> impl Iterator<Item = &[u8]> {
+        self.prepared.iter().map(|(_, text)| text.as_slice())
+    }
+
     /// A setting that the session has made.
     pub fn setting(&self, name: &[u8]) -> Option<&[u8]> {
         self.settings.iter().find(|(known, _)| known == name).map(|(_, value)| &value[..])
