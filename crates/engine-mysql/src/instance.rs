@@ -269,6 +269,9 @@ impl Instance for MysqlServer {
             routing::ACCOUNTS => {
                 async { routing::serve_accounts(self.session().await?, body).await }.await
             }
+            routing::STORED_CODE => {
+                async { routing::serve_stored_code(self.session().await?, body).await }.await
+            }
             RESTORE_ACCOUNT_CALL => self.serve_restore_account(body).await,
             _ => return None,
         };

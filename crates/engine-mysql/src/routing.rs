@@ -3,7 +3,7 @@
 mod accounts;
 
 use accounts::OwnAccounts;
-pub use accounts::{ACCOUNTS, serve_accounts};
+pub use accounts::{ACCOUNTS, STORED_CODE, serve_accounts, serve_stored_code};
 use sempre_engine::{Host, Reader, RouteOptions};
 use sempre_mysql::Flavour;
 use sempre_proxy_mysql::{Accounts, MySqlSettings, QueryAccounts};

@@ -50,6 +50,7 @@ use tokio::task::JoinSet;
 
 pub use accounts::QueryAccounts;
 pub use settings::{Account, Accounts, MySqlSettings};
+pub use state::CodeScope;
 
 /// The state that all sessions of a port share.
 pub(crate) struct Proxy {
@@ -88,7 +89,8 @@ impl Frontend for MySqlSettings {
     }
 
     fn start(&self, port: Arc<Port>, _: &mut JoinSet<()>) -> Arc<dyn Handler> {
-        let (kills, headers, catalogs, password_cache) = Default::default();
+        let (kills, headers, password_cache) = Default::default();
+        let catalogs = state::Catalogs::new(self.accounts.clone());
         let settings = self.clone();
         Arc::new(Proxy { shared: port, settings, kills, headers, catalogs, password_cache })
     }

@@ -1,5 +1,6 @@
 //! Settings of the MySQL proxy.
 
+use crate::CodeScope;
 use sempre_route::{ClientTls, ServerTls};
 use std::{fmt, sync::Arc};
 
@@ -46,6 +47,12 @@ pub trait Accounts: Send + Sync {
 
     /// The same from the primary, if [`Self::accounts`] reads another server, which may lag or be down.
     async fn on_primary(&self, _user: &[u8]) -> Option<Vec<Account>> {
+        None
+    }
+
+    /// The rows of [`CodeScope::queries`] for an account that sees all definitions. With `None`, each
+    /// session reads the definitions that its own account sees.
+    async fn stored_code(&self, _scope: CodeScope) -> Option<Vec<Vec<Option<String>>>> {
         None
     }
 }

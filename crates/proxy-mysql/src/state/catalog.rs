@@ -1,8 +1,9 @@
 //! Shared catalogs: lists of variables and sequences that are expensive to read, cached for all
 //! sessions of a router.
 
-use super::sequences::Sequences;
+use super::{sequences::Sequences, stored_code::Definitions};
 use crate::{
+    Accounts,
     internal_query::{QueryError, Value, ascii, query},
     server_connection::Server,
 };
@@ -23,13 +24,22 @@ pub(super) struct Catalog {
 }
 
 /// See the module. The locks are held during the queries, so that many sessions cause one query.
-#[derive(Default)]
 pub(crate) struct Catalogs {
     variables: Mutex<HashMap<Vec<u8>, Arc<Catalog>>>,
     pub(super) sequences: Sequences,
+    pub(super) definitions: Definitions,
 }
 
 impl Catalogs {
+    /// `accounts` reads the definitions of stored code.
+    pub fn new(accounts: Option<Arc<dyn Accounts>>) -> Self {
+        Self {
+            variables: Mutex::default(),
+            sequences: Sequences::default(),
+            definitions: Definitions::new(accounts),
+        }
+    }
+
     /// The catalog of this server. It is read again if it is `outdated`.
     pub(super) async fn variables(
         &self,

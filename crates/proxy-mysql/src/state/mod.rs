@@ -5,8 +5,8 @@
 //! state that cannot be restored, or with a known change that was not read, is not migrated.
 //!
 //! Stored code can change some state without a report. That state is read after [`IDLE_DELAY`], at
-//! most every [`BUSY_INTERVAL`] in a busy session, and before a planned change of server. A crash
-//! before the read loses it; `docs/engines/mariadb.md` lists the cases.
+//! most every [`BUSY_INTERVAL`] in a busy session, and before a planned change of server. After a
+//! crash before the read, `stored_code` decides whether the session may continue.
 
 mod catalog;
 mod diagnostics;
@@ -16,14 +16,19 @@ mod read;
 mod replay;
 mod restore;
 mod sequences;
+mod stored_code;
 mod user_variables;
 mod variables;
 
 use diagnostics::Diagnostics;
 use objects::Objects;
 use prepared::Prepared;
-use sempre_wire::my::{Analysis, Change, Changes, Done, status, text::Effects};
+use sempre_wire::my::{
+    Analysis, Change, Changes, Done, status,
+    text::{Conduct, Effects},
+};
 use std::{sync::Arc, time::Duration};
+use stored_code::CodeUse;
 use tokio::time::Instant;
 use user_variables::UserVariables;
 use variables::{Report, Variables};
@@ -31,6 +36,7 @@ use variables::{Report, Variables};
 pub(crate) use catalog::Catalogs;
 pub(crate) use prepared::Context;
 pub(crate) use replay::{Beginning, Settings};
+pub use stored_code::CodeScope;
 
 /// The idle time after which possible effects of stored code are read.
 pub(crate) const IDLE_DELAY: Duration = Duration::from_millis(500);
@@ -60,11 +66,12 @@ pub(crate) struct State {
     has_unlisted_sequences: bool,
     /// The list of sequences, if the session must have it read.
     pub expired_sequences: Option<sequences::ExpiredList>,
-    /// The session was migrated after such a read.
+    /// The session was migrated after such a read, or before the sequences were read.
     lost_last_values: bool,
     pub variables: Variables,
     user_variables: UserVariables,
     objects: Objects,
+    code: CodeUse,
     pub prepared: Prepared,
     pub diagnostics: Diagnostics,
     /// See [`Change::Transaction`].
@@ -171,6 +178,7 @@ impl State {
         }
         self.objects.ran(analysis, outcome, self.database.as_deref());
         self.user_variables.ran(effects, outcome);
+        self.code.ran(&effects.names, effects.runs_code);
         self.client_tracks |= effects.tracks;
         self.client_tracks_transactions |= effects.tracks_transactions;
         let only_sets = effects.sets && !effects.runs_code && !analysis.is_batch;
@@ -195,6 +203,7 @@ impl State {
     pub fn interrupted(&mut self, analysis: &Analysis) {
         self.unread.change |=
             analysis.is_batch && (analysis.effects.changes || analysis.effects.calls);
+        self.code.ran(&analysis.effects.names, analysis.effects.runs_code);
     }
 
     /// The server connection is gone.
@@ -208,8 +217,9 @@ impl State {
         if self.unread.code.take().is_some() {
             (self.insert_id, self.lost_insert_id) = (0, true);
         }
-        self.unread.sequences = false;
-        self.lost_last_values |= self.has_unlisted_sequences;
+        self.lost_last_values |=
+            std::mem::take(&mut self.unread.sequences) || self.has_unlisted_sequences;
+        self.code.disconnected();
         self.user_variables.disconnected();
     }
 
@@ -243,9 +253,21 @@ impl State {
 
     /// Whether the statement reads a value that an earlier migration may have lost.
     pub fn may_lack(&self, effects: &Effects) -> bool {
-        self.lost_insert_id && effects.reads.insert_id
-            || self.lost_last_values && effects.reads.last_value
+        self.lacks_insert_id(effects)
+            || self.lacks_last_value(effects)
             || self.user_variables.may_lack(effects)
+    }
+
+    fn lacks_insert_id(&self, effects: &Effects) -> bool {
+        self.lost_insert_id
+            && (effects.reads.insert_id
+                || self.code.reaches(&effects.names, &Conduct::ReadsInsertId))
+    }
+
+    fn lacks_last_value(&self, effects: &Effects) -> bool {
+        // Stored code can read a sequence that the session's account cannot.
+        self.lost_last_values && effects.reads.last_value
+            || self.code.reaches(&effects.names, &Conduct::ReadsLastValue)
     }
 
     /// The state that another server cannot be given, described for an error message.

@@ -30,8 +30,6 @@ pub(super) struct Objects {
     may_have_renamed: bool,
     locks: BTreeSet<Vec<u8>>,
     has_unnamed_locks: bool,
-    /// The server has listed a lock of this session, so an empty list is reliable.
-    server_lists_locks: bool,
     handlers: u64,
     pub tables_are_locked: bool,
     /// State that no read can disprove.
@@ -134,15 +132,6 @@ impl Objects {
             Err(QueryError::Lost(_)) => true,
         });
         Ok(())
-    }
-
-    /// Takes the number of named locks from MariaDB's `metadata_lock_info` plugin.
-    pub fn listed_locks(&mut self, reply: Reply) {
-        let has_locks = count(reply) > 0;
-        self.server_lists_locks |= has_locks;
-        if self.server_lists_locks {
-            self.has_unnamed_locks = has_locks;
-        }
     }
 
     /// Takes the result of `RELEASE_ALL_LOCKS()`, which is exact.

@@ -16,8 +16,6 @@ const BASICS: &str = "SELECT FOUND_ROWS(),LAST_INSERT_ID(),CAST(CURRENT_USER() A
 /// The second column shows the collation of results, which no variable does.
 const TIMESTAMP: &str = "SELECT CAST(@@timestamp AS BINARY),_utf8mb4'x' LIMIT 1";
 const USER_VARIABLES: &str = "CAST(VARIABLE_NAME AS BINARY) FROM information_schema.USER_VARIABLES";
-const LOCKS: &str = "COUNT(*) FROM information_schema.METADATA_LOCK_INFO \
-    WHERE THREAD_ID=CONNECTION_ID() AND LOCK_TYPE='User lock'";
 /// The plugin that provides a table of the information schema is not loaded.
 const UNKNOWN_TABLE: u16 = 1109;
 /// Errors for a sequence that was dropped or that the account cannot read.
@@ -84,14 +82,14 @@ impl State {
         server: &mut Server,
         catalogs: &Catalogs,
     ) -> Result<Option<String>, QueryError> {
-        if self.lost_last_values && effects.reads.last_value {
+        if self.lacks_last_value(effects) {
             let what = "the last value of a sequence (LASTVAL), if it had one";
             return Ok(Some(what.into()));
         }
         let doubtful = self.user_variables.doubtful(effects);
         doubtful.iter().for_each(|name| self.user_variables.add(name));
         self.read(server, catalogs).await?;
-        if self.lost_insert_id && effects.reads.insert_id {
+        if self.lacks_insert_id(effects) {
             return Ok(Some("the value of LAST_INSERT_ID()".into()));
         }
         let is_null =
@@ -117,7 +115,7 @@ impl State {
     ) -> Result<(), QueryError> {
         let mut commands = ["SHOW WARNINGS", BASICS, TRACK, TIMESTAMP].map(query).to_vec();
         if server.is_mariadb {
-            commands.extend([server.select(USER_VARIABLES), server.select(LOCKS)]);
+            commands.push(server.select(USER_VARIABLES));
         }
         let mut replies = server.commands(&commands).await?;
         let (warnings, basics) = (replies.take()?, replies.take()?);
@@ -137,12 +135,11 @@ impl State {
         let [later, _] = reply.row()?;
         self.timestamp = timestamp.filter(|earlier| Some(earlier) == later.as_ref());
         if server.is_mariadb {
-            let mut of_plugin = || match replies.take() {
-                Err(QueryError::Failed(failure)) if failure.code == UNKNOWN_TABLE => Ok(None),
-                reply => reply.map(Some),
+            let names = match replies.take() {
+                Err(QueryError::Failed(failure)) if failure.code == UNKNOWN_TABLE => None,
+                reply => Some(reply?.values()),
             };
-            self.user_variables.list(of_plugin()?.map(|names| names.values()));
-            of_plugin()?.into_iter().for_each(|locks| self.objects.listed_locks(locks));
+            self.user_variables.list(names);
         }
         self.variables.read(server, catalogs).await?;
         self.user_variables.read(server, &self.variables).await?;
@@ -165,6 +162,9 @@ impl State {
                 Err(QueryError::Failed(_)) => {}
                 reply => self.objects.released_locks(reply?),
             }
+        }
+        if is_final || self.unread.code.is_some() {
+            self.code.effects_read(is_final);
         }
         (self.unread.change, self.unread.code) = (false, None);
         Ok(())

@@ -62,6 +62,7 @@ impl State {
             };
             server.ask([b"SET ROLE ", &role[..]].concat()).await.map_err(naming("its role"))?;
         }
+        let code = Box::pin(self.check_stored_code(server, catalogs)).await?;
         for (context, commands) in &prepared {
             let prepare = async {
                 context.enter(server, database).await?;
@@ -87,6 +88,7 @@ impl State {
         self.restore_results(server).await.map_err(naming("the results of its last statement"))?;
         self.objects.expected = Counts { prepares: prepared.len() as u64, ..Counts::default() };
         self.variables = variables;
+        self.code = code;
         self.diagnostics.migrated(server.is_mariadb);
         Ok(())
     }

@@ -31,10 +31,12 @@ pub const SCHEMA: &str = "
 ";
 pub const SCHEMA_OF_MARIADB: &str = "
     set default role writer for tester@'%'; create sequence d.s;
+    grant select on mysql.proc to tester@'%';
     create table d.numbered (id int default nextval(d.s));
     create procedure d.next_number() do nextval(d.s);
 ";
-pub const SCHEMA_OF_MYSQL: &str = "set default role writer to tester@'%';";
+pub const SCHEMA_OF_MYSQL: &str =
+    "set default role writer to tester@'%'; grant show_routine on *.* to tester@'%';";
 
 /// Statements separated by ` | `, and the words of the refusal that they may cause.
 pub type Entry = (&'static str, Option<&'static str>);
@@ -127,7 +129,7 @@ pub const OF_MARIADB: &[Entry] = &[
     ("select d.assign()", None),
     ("insert into d.audited values (6)", None),
     ("insert into d.ids (v) values (0) returning id", None),
-    ("execute immediate concat('set @a', ' = 21')", None),
+    ("execute immediate concat('set @a', ' = 21')", Some("dynamic SQL")),
     ("begin not atomic set @b = 22; set time_zone = '+02:00'; end", None),
     ("set statement time_zone = '+07:00' for select 1", None),
     ("set sql_mode = 'ORACLE,EMPTY_STRING_IS_NULL'", None),

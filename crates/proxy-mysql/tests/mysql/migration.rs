@@ -84,6 +84,64 @@ async fn crash_preserves_or_reports_state_from_stored_code() {
     assert_eq!(refused.err().map(|failure| failure.code), Some(1184));
 }
 
+/// Stored code whose effects the server does not report, and code that has none.
+const UNREPORTED: &str = "
+    use d;
+    create function locks() returns int return get_lock(uuid(), 0);
+    create view locking as select locks() l;
+    create table guarded (v int); create table doubled (v int);
+    create trigger guard before insert on guarded for each row set new.v = locks();
+    create trigger twice before insert on doubled for each row set new.v = new.v * 2;
+    create function newest() returns int return last_insert_id();
+    set sql_mode = oracle;
+    delimiter //
+    create package tally as function more return int; end//
+    create package body tally as n int := 0; function more return int as begin n := n + 1; return n; end; end//
+";
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn crash_ends_only_sessions_whose_stored_code_may_have_left_state() {
+    let [server] = with_schema(["only"]).await;
+    server.administer(UNREPORTED);
+    // The router does not read the state after a statement with warnings.
+    for (statement, expression, lost) in [
+        ("select l from d.locking", "1", Some("locks of GET_LOCK")),
+        ("insert into d.guarded values (1)", "1", Some("locks of GET_LOCK")),
+        ("select d.assign(), 1 + 'x'", "1", Some("variable")),
+        ("insert ignore into d.ids (v) values ('x')", "d.newest()", Some("LAST_INSERT_ID()")),
+        ("insert ignore into d.numbered values ('x'), (default)", "lastval(d.s)", Some("LASTVAL")),
+        ("select v from d.guarded", "1", None),
+        ("insert into d.doubled values (1)", "1", None),
+        ("call d.add_id()", "1", None),
+    ] {
+        let routed = routed(&server);
+        let mut session = Plain::connect(routed.address, "tester").await;
+        session.run(statement).await;
+        fail_over_to(&routed, server.target());
+        let value = session.value(expression).await;
+        let is_right = match lost {
+            Some(lost) => value.starts_with("ERROR 1053") && value.contains(lost),
+            None => value == "1",
+        };
+        assert!(is_right, "{statement}: {value}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn switchover_ends_a_session_with_package_variables() {
+    let [server] = with_schema(["only"]).await;
+    server.administer(UNREPORTED);
+    let routed = routed(&server);
+    let mut admin = Plain::connect(server.address(), "tester").await;
+    let mut session = Plain::connect(routed.address, "tester").await;
+    for statement in ["use d", "set sql_mode = oracle", "select tally.more()"] {
+        session.run(statement).await;
+    }
+    switch_over(&routed, &mut admin, server.target()).await;
+    let answer = session.value("1").await;
+    assert!(answer.starts_with("ERROR 1053") && answer.contains("package variables"), "{answer}");
+}
+
 mod full {
     use super::*;
 

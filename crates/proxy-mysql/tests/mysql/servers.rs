@@ -62,7 +62,6 @@ impl MariaDb {
             "--innodb-flush-log-at-trx-commit=0",
             "--plugin-load-add=auth_ed25519",
             // As in a cluster.
-            "--plugin-load-add=metadata_lock_info",
             "--proxy-protocol-networks=127.0.0.0/8",
         ];
         let server = Server::mariadb(name, &options);

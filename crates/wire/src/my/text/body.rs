@@ -3,6 +3,7 @@
 use super::{
     Effects, Mark,
     functions::is_harmless,
+    names::NameScan,
     token::{Token, Tokens},
 };
 
@@ -18,14 +19,16 @@ pub(super) struct Body {
 }
 
 /// Reads up to the next `;`.
-pub(super) fn scan(verb: Token<'_>, tokens: &mut Tokens<'_>, effects: &mut Effects) -> Body {
+pub(super) fn scan<'a>(verb: Token<'a>, tokens: &mut Tokens<'a>, effects: &mut Effects) -> Body {
     let mut body = Body::default();
     // The two tokens before the current one.
     let (mut earlier, mut before) = (Token::Symbol(b';'), Token::Symbol(b';'));
     // Every variable from here on may be assigned to.
     let mut outputs = verb.is_any(&["call", "execute", "get", "load"]);
     let (mut inserts_one_row, mut depth) = (verb.is("insert"), 0);
+    let mut names = NameScan::new(verb);
     while let Some(token) = tokens.next() {
+        names.take(token, &mut effects.names);
         if inserts_one_row {
             depth += i32::from(token == Token::Symbol(b'('));
             depth -= i32::from(token == Token::Symbol(b')'));

@@ -3,6 +3,8 @@
 //! They tell the router when to read the state from the server, and which names to ask for where the
 //! server has no list.
 
+use super::NameFilter;
+
 /// Maximum number of marks per text.
 const MARKS_MAX: usize = 64;
 /// Maximum number of user variables per session. A text lists one more, so that the excess is
@@ -129,6 +131,8 @@ pub struct Effects {
     pub counts: Counts,
     /// The user variables that it names, in lower case, and whether it first assigns to each.
     pub variables: Vec<(Vec<u8>, bool)>,
+    /// The tables, views and routines that it names.
+    pub names: NameFilter,
     /// In the order of the text.
     pub marks: Vec<Mark>,
 }
@@ -152,6 +156,7 @@ impl Effects {
         self.reads.last_value |= other.reads.last_value;
         self.reads.in_transaction |= other.reads.in_transaction;
         self.counts += other.counts;
+        self.names.merge(&other.names);
         for (name, is_assigned) in &other.variables {
             self.variable(name.clone(), *is_assigned);
         }

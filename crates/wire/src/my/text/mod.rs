@@ -8,7 +8,9 @@ mod body;
 mod conditions;
 mod effects;
 mod functions;
+mod names;
 mod statement;
+mod stored;
 mod survey;
 mod token;
 
@@ -16,6 +18,8 @@ use std::ops::Range;
 
 pub use conditions::{Condition, Conditions};
 pub use effects::{Counts, Effects, Mark, Reads, Source, VARIABLES_MAX};
+pub use names::{Access, NameFilter};
+pub use stored::{Conduct, Definition, StoredCode};
 pub use survey::{Name, PlainInsert, Survey, Syntax};
 pub use token::{Dialect, Token, Tokens};
 

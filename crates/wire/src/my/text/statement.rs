@@ -1,7 +1,7 @@
 //! Classifies one statement by its first words.
 
 use super::{
-    Analysis, Effects, Kill, Mark, Source, StatementClass, Verb,
+    Analysis, Effects, Kill, Mark, NameFilter, Source, StatementClass, Verb,
     body::{self, Body},
     token::{Token, Tokens},
 };
@@ -221,6 +221,7 @@ fn execute_immediate(mut tokens: Tokens<'_>, effects: &mut Effects) {
         _ => {}
     }
     effects.call();
+    effects.names = NameFilter::ALL;
 }
 
 fn kill(mut tokens: Tokens<'_>) -> Kill {
