@@ -8,18 +8,17 @@ const WAITS: &str = "STATE LIKE 'Waiting%lock' OR STATE = 'Waiting for table flu
 const WAITS_FOR_ROW: &str = "ID IN (SELECT trx_mysql_thread_id FROM information_schema.INNODB_TRX \
     WHERE trx_state = 'LOCK WAIT')";
 
-/// The sessions of `mariadb-backup` that block DDL or commits.
-const BACKUPS: &str = "SELECT THREAD_ID FROM information_schema.METADATA_LOCK_INFO \
-    WHERE LOCK_MODE IN ('MDL_BACKUP_WAIT_DDL', 'MDL_BACKUP_WAIT_COMMIT')";
-
 impl Session {
-    /// Ends a copy by `mariadb-backup` that blocks DDL or commits. It would never end by itself once
-    /// `SET GLOBAL gtid_slave_pos` waits for its lock, because that statement blocks the tool's own
-    /// queries of variables.
+    /// Ends a copy by `mariadb-backup` whose lock makes a statement wait. The server does not show who
+    /// holds that lock. The tool uses the agent's account, and is idle while it copies files, so the
+    /// agent's own idle connections end too.
     pub async fn end_blocking_backups(&mut self) {
         if self.flavour == Flavour::Mariadb {
-            // A server that an earlier release started lacks the plugin for this table.
-            let _ = self.kill_selected(BACKUPS).await;
+            let backups = format!(
+                "SELECT ID FROM information_schema.PROCESSLIST WHERE USER = '{ADMIN}' AND COMMAND = 'Sleep' AND TIME >= 1 \
+                 AND EXISTS (SELECT 1 FROM information_schema.PROCESSLIST WHERE STATE = 'Waiting for backup lock')"
+            );
+            let _ = self.kill_selected(&backups).await;
         }
     }
 

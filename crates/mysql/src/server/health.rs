@@ -83,7 +83,7 @@ impl Session {
     }
 
     /// Lists the libraries of the active plugins. `INSTALL PLUGIN` is not replicated. The plugin
-    /// that a server of the first release gets with its next restart is left out.
+    /// that a server of an earlier release loses with its next restart is left out.
     pub async fn software(&mut self) -> Result<Software> {
         let sql = "SELECT DISTINCT PLUGIN_LIBRARY FROM information_schema.PLUGINS \
             WHERE PLUGIN_STATUS = 'ACTIVE' AND PLUGIN_NAME <> 'METADATA_LOCK_INFO' ORDER BY 1";

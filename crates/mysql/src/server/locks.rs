@@ -15,7 +15,8 @@ const NAMED_MAX: usize = 8;
 pub(crate) const WAITS_FOR_READ_LOCK: &str =
     "STATE IN ('Waiting for global read lock', 'Waiting for commit lock')";
 
-/// The scope and the session of each lock that an administrator's statement has taken.
+/// The scope and the session of each lock that an administrator's statement has taken. MariaDB shows
+/// them only if the user has loaded `metadata_lock_info`, which may show them to every account.
 const HELD_IN_MARIADB: &str = "SELECT CASE \
     WHEN LOCK_MODE IN ('MDL_BACKUP_FTWRL1', 'MDL_BACKUP_FTWRL2', 'MDL_BACKUP_WAIT_COMMIT') THEN 'all' \
     WHEN LOCK_MODE IN ('MDL_BACKUP_START', 'MDL_BACKUP_FLUSH', 'MDL_BACKUP_WAIT_FLUSH', \
@@ -28,6 +29,10 @@ const HELD_IN_MYSQL: &str = "SELECT CASE OBJECT_TYPE WHEN 'TABLE' THEN 'table' \
     WHERE LOCK_STATUS = 'GRANTED' AND PROCESSLIST_ID IS NOT NULL \
     AND (OBJECT_TYPE IN ('GLOBAL', 'COMMIT', 'BACKUP LOCK') AND LOCK_TYPE = 'SHARED' \
     OR OBJECT_TYPE = 'TABLE' AND LOCK_TYPE IN ('SHARED_READ_ONLY', 'SHARED_NO_READ_WRITE'))";
+
+/// Fails with [`LOCK_WAIT_TIMEOUT`] under MariaDB's `FLUSH TABLES WITH READ LOCK`, and locks no row.
+const READ_LOCK_PROBE: &str = "SET STATEMENT lock_wait_timeout=0 FOR SELECT 1 FROM mysql.innodb_table_stats LIMIT 0 FOR UPDATE";
+const LOCK_WAIT_TIMEOUT: u16 = 1205;
 
 const SESSION_NAME: &str = "CONCAT(ID, ' (', USER, '@', HOST, ')')";
 
@@ -57,7 +62,8 @@ impl LockWatch {
     ) -> Result<LockFindings> {
         let waits = format!(
             "SELECT MAX({WAITS_FOR_READ_LOCK}) AS read_lock, \
-             MAX(STATE = 'Waiting for backup lock') AS backup_lock, \
+             MAX(STATE = 'Waiting for backup lock' \
+             AND INFO RLIKE '(?i)^[[:space:]]*(INSERT|UPDATE|DELETE|REPLACE|COMMIT)') AS backup_lock, \
              MAX(TIME >= {WAITING_S} AND USER NOT IN ('{ADMIN}', 'system user') AND STATE IN \
              ('Waiting for backup lock', 'Waiting for table metadata lock', \
              'Waiting for table level lock', 'Waiting for table flush')) AS is_long \
@@ -67,6 +73,7 @@ impl LockWatch {
         let is_mariadb = session.flavour() == Flavour::Mariadb;
         let held = if is_mariadb { HELD_IN_MARIADB } else { HELD_IN_MYSQL };
         let held = optional_rows::<2>(session, held).await?;
+        let has_read_lock = session.has_read_lock().await?;
         let holders = |wanted: &str| {
             Vec::from_iter(
                 held.iter().filter(|[scope, _]| scope == wanted).map(|[_, id]| id.clone()),
@@ -74,6 +81,7 @@ impl LockWatch {
         };
         // MariaDB has one state for the read lock and for a backup stage that blocks only DDL.
         let blocks_all = !holders("all").is_empty()
+            || has_read_lock
             || waits.get("read_lock") == "1"
             || is_mariadb && waits.get("backup_lock") == "1" && holders("backup").is_empty();
         if blocks_all {
@@ -100,6 +108,17 @@ impl LockWatch {
 }
 
 impl Session {
+    /// Whether a session of MariaDB holds the global read lock.
+    async fn has_read_lock(&mut self) -> Result<bool> {
+        if self.flavour() != Flavour::Mariadb {
+            return Ok(false);
+        }
+        match self.query(READ_LOCK_PROBE).await {
+            Err(Error::Server { code, .. }) => Ok(code == LOCK_WAIT_TIMEOUT),
+            other => other.map(|_| false),
+        }
+    }
+
     /// Ends the client sessions whose locks would keep this group member from taking writes as the
     /// new primary. Returns whether there were any.
     pub async fn end_blocking_sessions(&mut self) -> Result<bool> {
@@ -113,7 +132,8 @@ impl Session {
         // The holder of any other lock is not known.
         let appliers = "SELECT 1 FROM information_schema.PROCESSLIST \
             WHERE USER = 'system user' AND STATE LIKE 'Waiting for%lock' AND TIME >= 2";
-        let is_blocked = !self.query(appliers).await?.rows.is_empty();
+        let is_blocked =
+            self.has_read_lock().await? || !self.query(appliers).await?.rows.is_empty();
         if is_blocked {
             self.disconnect_clients().await?;
         }
@@ -148,7 +168,7 @@ async fn describe(session: &mut Session, ids: &[String], is_global: bool) -> Res
     })
 }
 
-/// No rows if the server refuses the query. One that an earlier release started lacks the plugin.
+/// No rows if the server refuses the query, for example because it lacks a plugin.
 async fn optional_rows<const N: usize>(
     session: &mut Session,
     query: &str,

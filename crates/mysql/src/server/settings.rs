@@ -8,10 +8,7 @@ mod reference;
 use crate::{
     Error, Flavour, Instance, Result, gtid,
     replication::gtid_set,
-    server::{
-        options::{PLUGINS, option_lines},
-        schedule::SCHEDULER,
-    },
+    server::{options::option_lines, schedule::SCHEDULER},
 };
 use sempre_model::Generation;
 use std::{
@@ -334,10 +331,6 @@ pub(crate) fn render<N: std::fmt::Display>(
     }
     for (name, value) in required {
         let _ = writeln!(text, "{name} = {value}");
-    }
-    if flavour == Flavour::Mariadb {
-        // The router uses this plugin to find named locks that stored routines have taken.
-        let _ = writeln!(text, "{PLUGINS} = metadata_lock_info");
     }
     // The agent starts the scheduler on the member that takes writes.
     if !parameters.get(SCHEDULER).is_some_and(|value| value.eq_ignore_ascii_case("DISABLED")) {

@@ -45,10 +45,16 @@ async fn backup_that_blocks_a_change_of_upstream_is_ended() {
     backup.run(["BACKUP STAGE START", "BACKUP STAGE BLOCK_COMMIT"]).await.unwrap();
     let change = job.run(["SET GLOBAL gtid_slave_pos = @@global.gtid_binlog_pos"]);
     let unblock = async {
-        while !unblocker.is_blocked(false).await.unwrap() {
+        let mut was_blocked = false;
+        loop {
+            let is_blocked = unblocker.is_blocked(false).await.unwrap();
+            if was_blocked && !is_blocked {
+                break;
+            }
+            was_blocked = is_blocked;
+            unblocker.end_blocking_backups().await;
             tokio::time::sleep(std::time::Duration::from_millis(10)).await;
         }
-        unblocker.end_blocking_backups().await;
     };
     let both = tokio::time::timeout(WITHIN, async { tokio::join!(change, unblock) });
     both.await.expect("the change is still blocked").0.unwrap();

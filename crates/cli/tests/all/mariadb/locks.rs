@@ -36,8 +36,8 @@ pub fn keeps_primary(
             find(&format!("INFO = '{blocked}' AND STATE LIKE 'Waiting for%lock' AND TIME >= 12"))
         });
         let is_global = condition == Condition::NotWritable;
-        // The tests run MySQL without the performance schema.
-        let words = match is_global || make.name == "mariadb" {
+        // By default, neither server shows the holders of locks.
+        let words = match is_global {
             true => format!(" {} (", find("INFO LIKE 'DO SLEEP%'").unwrap()),
             false => "does not show the holder".into(),
         };

@@ -105,7 +105,9 @@ fn the_account_is_chosen_by_the_clients_address() {
     let listed = administer(&cluster, "a", networks);
     administer(&cluster, "a", "SET GLOBAL proxy_protocol_networks = ''");
     wait_for_value(&cluster, "a", networks, listed.trim_end());
-    administer(&cluster, "a", "SELECT * FROM information_schema.METADATA_LOCK_INFO");
+    let plugin =
+        "SELECT COUNT(*) FROM information_schema.PLUGINS WHERE PLUGIN_NAME = 'METADATA_LOCK_INFO'";
+    assert_eq!(administer(&cluster, "a", plugin).trim_end(), "0");
     cluster.until_healthy();
 }
 
