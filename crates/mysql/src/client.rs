@@ -2,6 +2,7 @@
 //! format. The agent connects through the server's private socket, without encryption.
 
 mod packets;
+mod processes;
 mod stream;
 
 pub use packets::Packets;
@@ -147,7 +148,12 @@ impl Session {
 
     /// Runs a statement and returns its rows.
     pub async fn query(&mut self, statement: &str) -> Result<Rows> {
-        self.query_bytes(statement.as_bytes()).await
+        match self.query_bytes(statement.as_bytes()).await {
+            Err(error) if processes::is_unlistable(statement, &error) => {
+                self.query_shown_processes(statement).await
+            }
+            answer => answer,
+        }
     }
 
     /// Like [`Session::query`], for a statement in a character set other than UTF-8.

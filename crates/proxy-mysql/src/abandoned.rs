@@ -78,13 +78,11 @@ impl AbandonedConnection {
     /// Every user may kill its own connections.
     async fn kill(&self, server: &mut Server) -> Result<(), QueryError> {
         let Self { connection, port, .. } = self;
+        let Some([host, command]) = server.process(*connection).await? else { return Ok(()) };
         // Any other statement is killed while it runs. Otherwise it would keep the lock that it is
         // waiting for.
-        let idle = if self.in_doubt { " AND COMMAND = 'Sleep'" } else { "" };
-        let is_there = format!(
-            "SELECT ID FROM information_schema.PROCESSLIST WHERE ID = {connection} AND HOST LIKE '%:{port}'{idle}"
-        );
-        if !server.ask(is_there.as_bytes()).await?.rows.is_empty() {
+        if host.ends_with(format!(":{port}").as_bytes()) && (!self.in_doubt || command == b"Sleep")
+        {
             // A commit may have begun in the meantime; see `kills`.
             let soft = if server.is_mariadb { " SOFT" } else { "" };
             server.ask(format!("KILL{soft} {connection}").as_bytes()).await?;

@@ -106,6 +106,25 @@ impl Server {
         query([select.as_bytes(), rest.as_ref(), b" LIMIT 1000000"].concat())
     }
 
+    /// The `HOST` and `COMMAND` of a connection, if the user can see it.
+    pub async fn process(&mut self, id: u32) -> Result<Option<[Vec<u8>; 2]>, QueryError> {
+        let find = format!(
+            "ID, USER, HOST, DB, COMMAND FROM information_schema.PROCESSLIST WHERE ID={id}"
+        );
+        let reply = match self.command(self.select(find)).await {
+            // MySQL cannot fill that table while a statement has a character such as an emoji.
+            Err(QueryError::Failed(_)) => self.ask("SHOW PROCESSLIST").await?,
+            reply => reply?,
+        };
+        let id = id.to_string().into_bytes();
+        Ok(reply.rows.iter().find_map(|row| match &row[..] {
+            [Some(own), _, Some(host), _, Some(command), ..] if *own == id => {
+                Some([host.clone(), command.clone()])
+            }
+            _ => None,
+        }))
+    }
+
     /// Runs one statement.
     pub async fn ask(&mut self, text: impl AsRef<[u8]>) -> Result<Reply, QueryError> {
         self.command(query(text)).await

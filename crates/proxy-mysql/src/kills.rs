@@ -144,9 +144,7 @@ impl Registration<'_> {
         if moved.is_empty() {
             return Ok(id);
         }
-        let find =
-            link.server.select(format!("1 FROM information_schema.PROCESSLIST WHERE ID={id}"));
-        let exists = !link.server.command(find).await?.rows.is_empty();
+        let exists = link.server.process(id).await?.is_some();
         match moved[..] {
             _ if exists && is_running => Err(ambiguous_kill(id).into()),
             [Some(there)] if !exists => Ok(there),

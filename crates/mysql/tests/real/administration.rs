@@ -1,6 +1,6 @@
 //! The effects of an administrator's statements on single servers.
 
-use crate::servers::{ADMIN, Server, WITHIN, temp_dir, until};
+use crate::servers::{ADMIN, Server, WITHIN, mysql, temp_dir, until};
 use sempre_model::Generation;
 use sempre_mysql::{Error, Session, Watch};
 
@@ -120,5 +120,31 @@ mod full {
 
         session.run([format!("ALTER USER {archiver} IDENTIFIED BY 'other'")]).await.unwrap();
         session.restore_archiver("secret").await.expect_err("another password must be reported");
+    }
+
+    #[tokio::test]
+    #[ignore = "needs MySQL"]
+    async fn mysql_sessions_are_listed_while_a_statement_has_an_emoji() {
+        let root = temp_dir();
+        let server = Server::place(root.path(), "a", 1).of(&mysql()).begin().await;
+        let (mut client, mut session) = (server.session().await, server.session().await);
+        let sleeps = client.query("SELECT SLEEP(600), 'it''s \\\\ \u{1f600}'");
+        let lists = async {
+            let find =
+                "SELECT ID, INFO FROM information_schema.PROCESSLIST WHERE STATE = 'User sleep'";
+            loop {
+                let found = session.query(find).await.unwrap();
+                if !found.rows.is_empty() {
+                    session.health().await.unwrap();
+                    session.open_work().await.unwrap();
+                    break found.get("INFO").to_owned();
+                }
+                tokio::time::sleep(std::time::Duration::from_millis(10)).await;
+            }
+        };
+        tokio::select! {
+            ended = sleeps => panic!("{ended:?}"),
+            shown = lists => assert_eq!(shown, "SELECT SLEEP(600), 'it''s \\\\ \u{1f600}'"),
+        }
     }
 }
