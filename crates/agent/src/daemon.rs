@@ -25,8 +25,8 @@ use crate::{
     },
     peer::{certificate::Renewal, transport::PeerTransport},
     routing::{
-        commit_status::CommitStatus, drain_acks::DrainAcks, options, standalone::StandaloneRouters,
-        verifier::PeerVerifier, warm_up::WarmUpTracker,
+        commit_status::CommitStatus, drain_acks::DrainAcks, options, replay_gate::ReplayGate,
+        standalone::StandaloneRouters, verifier::PeerVerifier, warm_up::WarmUpTracker,
     },
     service::{ConfigFile, PeerHandler, Reloader, Service},
     state::{self, Notices, State},
@@ -423,6 +423,7 @@ fn new_service(
         standalone_routers: StandaloneRouters::default(),
         repositories: network.repositories.clone(),
         commits: CommitStatus { instance: instance.clone(), snapshot: snapshot.clone() },
+        gate: ReplayGate::new(instance.clone(), snapshot.clone()),
         comparer: Comparer::new(
             host.clone(),
             instance.clone(),
@@ -471,6 +472,7 @@ fn start_routers(service: &Arc<Service>, threads: &Threads) -> Result<Vec<Router
         snapshot: service.snapshot.clone(),
         agent: tokio::runtime::Handle::current(),
         commits: service.commits.clone(),
+        gate: service.gate.clone(),
         instance: instance.clone(),
     });
     let reloader = Arc::new(Reloader(Arc::downgrade(service)));

@@ -17,6 +17,12 @@ pub const RAFT: &str = "raft/";
 pub const FEATURE_LEVEL: &str = "feature-level";
 /// Asks whether a member holds the lease of a generation and accepts clients.
 pub const VERIFY: &str = "verify";
+/// Like [`VERIFY`], without a wait for the replays.
+pub const VERIFY_REPLAY: &str = "replay/verify";
+/// Declares that a member's router has transactions to replay, or has finished.
+pub const DECLARE: &str = "replay/declare";
+/// Asks whether a replay came before all other work.
+pub const CONFIRM: &str = "replay/confirm";
 /// A member's request for a new certificate.
 pub const RENEW: &str = "renew";
 /// Requests a new Raft node ID for a member that lost its cluster state. The body is the caller's

@@ -3,6 +3,7 @@
 pub(crate) mod commit_status;
 pub(crate) mod drain_acks;
 pub(crate) mod options;
+pub(crate) mod replay_gate;
 mod replica_set;
 mod site;
 pub(crate) mod standalone;

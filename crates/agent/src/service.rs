@@ -46,7 +46,9 @@ use crate::{
     backups::{self, BackupRequestHandler, RepositoryAccess},
     event::Event,
     proposal::{self, proposal_error},
-    routing::{commit_status::CommitStatus, standalone::StandaloneRouters, view},
+    routing::{
+        commit_status::CommitStatus, replay_gate::ReplayGate, standalone::StandaloneRouters, view,
+    },
 };
 use async_trait::async_trait;
 use checks::{check_clone, check_reinit, check_restart, check_switchover, known, would_lose};
@@ -97,6 +99,7 @@ pub struct Service {
     pub repositories: RepositoryAccess,
     /// Commit status lookups for routers.
     pub commits: CommitStatus,
+    pub gate: ReplayGate,
     pub config_file: ConfigFile,
     pub comparer: Arc<crate::compare::Comparer>,
     pub scrubs: Arc<crate::scrub::Scrubs>,
@@ -540,6 +543,18 @@ impl Backend for Service {
 
     fn verify_route(&self, generation: u64) -> bool {
         self.snapshot.borrow().serves(Generation(generation))
+    }
+
+    async fn admits_client(&self, generation: u64) -> bool {
+        self.gate.admits(Generation(generation)).await
+    }
+
+    fn declare_replays(&self, declaration: sempre_model::replay::Declaration) {
+        self.gate.declare(declaration);
+    }
+
+    async fn confirms_replay(&self, claim: &sempre_model::replay::Claim) -> bool {
+        self.gate.confirms(claim).await
     }
 
     async fn has_committed(&self, trace: u128, generation: u64, age: Duration) -> Option<bool> {

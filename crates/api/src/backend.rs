@@ -12,7 +12,10 @@ use crate::{
     snapshot::{PoolView, Snapshot},
     upgrade::{UpgradeRequest, UpgradeState},
 };
-use sempre_model::{backup::browse::BrowseRequest, replay::SequenceValue};
+use sempre_model::{
+    backup::browse::BrowseRequest,
+    replay::{Claim, Declaration, SequenceValue},
+};
 use std::{sync::Arc, time::Duration};
 
 /// User, database, and whether it is a physical replication connection.
@@ -105,6 +108,19 @@ pub trait Backend: Send + Sync + 'static {
     /// Whether this member is currently the primary of `generation`, holds the lease and accepts
     /// clients.
     fn verify_route(&self, generation: u64) -> bool;
+
+    /// Like [`Backend::verify_route`], but a new primary first waits for the declared replays.
+    async fn admits_client(&self, generation: u64) -> bool {
+        self.verify_route(generation)
+    }
+
+    /// Takes a standalone router's notice of its replays.
+    fn declare_replays(&self, _declaration: Declaration) {}
+
+    /// Whether a replay that has ended on this member came before all other work.
+    async fn confirms_replay(&self, _claim: &Claim) -> bool {
+        false
+    }
 
     /// Whether this member, the current primary, has the MariaDB or MySQL transaction with the
     /// commit marker `trace`. Its COMMIT was sent to the primary of `generation`, `age` ago. `None`

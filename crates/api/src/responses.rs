@@ -75,6 +75,15 @@ pub(crate) struct ReservedValue {
     pub reserved: bool,
 }
 
+/// Whether a replayed transaction may continue.
+#[derive(Serialize, ToSchema)]
+pub(crate) struct ConfirmedReplay {
+    /// The responding member.
+    pub member: MemberId,
+    /// Whether the replay came before all other work on this primary.
+    pub confirmed: bool,
+}
+
 /// Whether a PostgreSQL backend is waiting for synchronous standbys.
 #[derive(Serialize, ToSchema)]
 pub(crate) struct SyncWait {

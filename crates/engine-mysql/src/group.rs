@@ -339,6 +339,8 @@ impl MysqlJob {
             (self.progress)("catching up with the group".into());
         }
         self.unlock(&mut session).await?;
+        let position = crate::takeover_position::Position::read(&mut session, &self.record).await?;
+        self.server.record_takeover(&self.record, position);
         Ok(session.open_in_group(true).await?)
     }
 

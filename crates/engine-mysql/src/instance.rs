@@ -22,7 +22,7 @@ use sempre_engine::{
     peer_call,
     validate::{UNCHANGED, unchecked},
 };
-use sempre_model::{ClusterState, MemberId, Topology, observation::Database};
+use sempre_model::{ClusterState, MemberId, Topology, observation::Database, replay::Claim};
 use sempre_mysql::{Error, GroupWatch, RESTORE_ACCOUNT_CALL, Watch};
 use sempre_net::RpcError;
 use sempre_route::{Frontend, LostCommit};
@@ -293,6 +293,10 @@ impl Instance for MysqlServer {
     async fn has_committed(&self, lost: &LostCommit, same_primary: bool) -> Result<Option<bool>> {
         let database = (&self.instance, &*self.secrets()?.admin);
         Ok(self.traces.has(database, lost.trace, lost.age(), same_primary).await?)
+    }
+
+    async fn confirms_replay(&self, claim: &Claim) -> Result<bool> {
+        self.is_unchanged_since(claim).await
     }
 }
 

@@ -30,6 +30,7 @@ mod scrub;
 mod server;
 mod server_settings;
 mod standbys;
+mod takeover_position;
 mod tools;
 mod unblock;
 mod unmanaged;

@@ -20,6 +20,7 @@ pub struct MysqlServer {
     pub instance: Instance,
     /// The commit markers of clients' transactions in the binary log.
     pub traces: CommitMarkers,
+    pub(crate) takeover: crate::takeover_position::TakeoverPosition,
     pub configuration: Configuration,
     pub scheduler: Scheduler,
     pub donor: CloneDonor,
@@ -119,6 +120,7 @@ impl MysqlServer {
             load: Default::default(),
             target_check: Default::default(),
             traces: CommitMarkers::default(),
+            takeover: Default::default(),
             configuration: Configuration::open(saved),
             scheduler: Default::default(),
             control: Default::default(),

@@ -15,7 +15,7 @@ pub(crate) use rejoin::note;
 pub(crate) use site::{SITE_TIMEOUT, account_owners};
 pub(crate) use target::TargetCheck;
 
-use crate::{MysqlJob, job::POLL};
+use crate::{MysqlJob, job::POLL, takeover_position::Position};
 use anyhow::{Context, Result, anyhow, bail};
 use applying::APPLY_INTERVAL;
 use rejoin::is_not_applied;
@@ -383,6 +383,7 @@ impl MysqlJob {
         self.save(next)?;
         let history = instance.promote(&mut session, &password, generation, &sync).await?;
         let end = Some(history.end().1);
+        self.server.record_takeover(&self.record, Position { history, galera: String::new() });
         let next =
             Applied { recovered: end, promoted: true, sync_since: end, ..self.applied.clone() };
         self.save(next)?;

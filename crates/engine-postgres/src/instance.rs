@@ -13,10 +13,13 @@ use sempre_engine::{
     LOG_LINES, Observer, Outcome, RouteOptions,
 };
 use sempre_model::{
-    ClusterState, Lsn, MemberId, replay::SequenceValue, rollback::LogSample, site::LogPosition,
+    ClusterState, Lsn, MemberId,
+    replay::{Claim, SequenceValue},
+    rollback::LogSample,
+    site::LogPosition,
     unreplicated::Unreplicated,
 };
-use sempre_postgres::{ArchiveBacklog, Error};
+use sempre_postgres::{ArchiveBacklog, Error, Session};
 use sempre_route::{Access, Frontend, Login};
 use std::{collections::BTreeMap, path::Path, sync::Arc};
 
@@ -260,14 +263,36 @@ impl Instance for PostgresServer {
     async fn waits_for_standbys(&self, process: u32) -> Option<bool> {
         let process = i32::try_from(process).ok()?;
         let mut kept = self.commit_session.lock().await;
-        // The session is taken out, so that it is not reused after an error or a timeout.
-        let session = match kept.take().filter(|session| !session.is_closed()) {
-            Some(session) => session,
-            None => self.session().await.ok()?,
-        };
+        let session = self.take_session(&mut kept).await.ok()?;
         let waits = session.waits_for_standbys(process).await.ok()?;
         *kept = Some(session);
         Some(waits)
+    }
+
+    async fn confirms_replay(&self, claim: &Claim) -> Result<bool> {
+        let known = self.open_transactions.borrow().clone();
+        let Some((_, open)) = known.filter(|(generation, _)| *generation == claim.lost.next())
+        else {
+            return Ok(false);
+        };
+        let mut kept = self.commit_session.lock().await;
+        let session = self.take_session(&mut kept).await?;
+        let mut is_confirmed = open.is_latest(&session).await?;
+        if let Some(id) = claim.transaction.filter(|_| is_confirmed) {
+            is_confirmed = open.held_locks(&session, id).await?;
+        }
+        *kept = Some(session);
+        Ok(is_confirmed)
+    }
+}
+
+impl PostgresServer {
+    /// Takes a kept session out, so that it is not reused after an error or a timeout.
+    async fn take_session(&self, kept: &mut Option<Session>) -> Result<Session> {
+        match kept.take().filter(|session| !session.is_closed()) {
+            Some(session) => Ok(session),
+            None => self.session().await,
+        }
     }
 }
 

@@ -36,11 +36,14 @@ pub struct PostgresServer {
     pub catch_up: CatchUp,
     pub fallback: Fallback,
     pub catalogs: CatalogSessions,
-    /// The one connection that checks whether commits wait. When the standbys are down, all clients
-    /// cancel concurrently.
+    /// The one connection that checks whether commits wait, and that confirms replays. All clients
+    /// ask concurrently.
     pub commit_session: Mutex<Option<Session>>,
     /// The positions of the sequences at this member's last promotion.
     pub sequences: watch::Sender<postgres::SequencePositions>,
+    /// The transactions that were open at this member's last promotion, and its generation.
+    pub open_transactions:
+        watch::Sender<Option<(sempre_model::Generation, Arc<postgres::OpenTransactions>)>>,
     /// The connection to an unmanaged source.
     pub source_session: Mutex<Option<Session>>,
     pub libraries: Mutex<crate::libraries::ExtensionLibraries>,
@@ -109,6 +112,7 @@ impl PostgresServer {
             catalogs: CatalogSessions::default(),
             commit_session: Mutex::default(),
             sequences: watch::Sender::default(),
+            open_transactions: watch::Sender::default(),
             source_session: Mutex::default(),
             libraries: Mutex::default(),
             own_certificate: false.into(),

@@ -30,7 +30,7 @@ use sempre_model::{
     cluster_state::{Cause, Fenced, Phase},
     command::Change,
 };
-use sempre_postgres::{Instance, ServerRole, Upstream};
+use sempre_postgres::{Instance, ServerRole, Session, Upstream};
 use std::{
     collections::{BTreeMap, BTreeSet},
     time::Duration,
@@ -303,6 +303,7 @@ impl PostgresJob {
         let session = self.server.spare_session().await?;
         // A switchover rarely leaves a transaction to replay, so it does not wait for the reading.
         let mut sequences = if planned { None } else { (&mut reading).await.ok() };
+        self.read_open_transactions(&session).await;
         let (pid, promoted) = (self.server.server_pid(), self.server.promote_unblocked(&session));
         let promoted = while_progressing(pid, PROMOTE_TIMEOUT, promoted).await;
         promoted.context("the promotion made no progress")??;
@@ -338,6 +339,21 @@ impl PostgresJob {
         Ok(Outcome { propose, observed, ..self.done() })
     }
 
+    /// Reads what the confirmation of a replay needs from a standby that is about to be promoted.
+    async fn read_open_transactions(&self, session: &Session) {
+        let Phase::Promoting { fenced, .. } = &self.record.phase else { return };
+        let own = fenced.iter().find(|it| it.member == self.instance().me);
+        let Some(own) = own.filter(|_| self.record.keeps_all_commits()) else { return };
+        match session.open_transactions(own.lsn).await {
+            Ok(Some(open)) => {
+                let read = (self.record.generation, Arc::new(open));
+                self.server.open_transactions.send_replace(Some(read));
+            }
+            Ok(None) => tracing::info!("WAL replay is held up, so no write can be replayed"),
+            Err(error) => tracing::warn!(%error, "could not read the open transactions"),
+        }
+    }
+
     /// Writes and reloads the configuration. It needs no connection, so it can undo a setting that
     /// prevents logins.
     async fn rewrite(&mut self) -> Result<Outcome> {
@@ -345,13 +361,18 @@ impl PostgresJob {
             true => ServerRole::Standby,
             false => ServerRole::Primary,
         };
+        let is_new_primary = matches!(role, ServerRole::Primary)
+            && matches!(self.record.phase, Phase::Promoting { .. });
         let next = self.applied.clone();
         self.configure(role, next).await?;
         self.reload().await?;
         let (others, names) = (self.others(), self.record.replica_names());
-        let slots = async {
-            anyhow::Ok(self.server.session().await?.ensure_slots_of(&others, &names).await?)
+        let session = match self.server.session().await {
+            // Standbys need their slots to confirm a new primary, and housekeeping waits for that.
+            Err(error) if is_new_primary => return Err(error),
+            session => session,
         };
+        let slots = async { anyhow::Ok(session?.ensure_slots_of(&others, &names).await?) };
         if let Err(error) = slots.await {
             // Housekeeping follows each reload, and tries again.
             tracing::warn!(error = format!("{error:#}"), "could not check the replication slots");

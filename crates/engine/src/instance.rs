@@ -8,7 +8,10 @@ use sempre_api::{Action, ActionError};
 use sempre_backup_jobs::ServerSpec;
 use sempre_consensus::Consensus;
 use sempre_model::{
-    ClusterState, MemberId, observation::Database, replay::SequenceValue, text::abridged,
+    ClusterState, MemberId,
+    observation::Database,
+    replay::{Claim, SequenceValue},
+    text::abridged,
     unreplicated::Unreplicated,
 };
 use sempre_net::RpcError;
@@ -225,6 +228,12 @@ pub trait Instance: Send + Sync {
     /// is unknown. `same_primary` is true if the COMMIT was sent in the current generation.
     async fn has_committed(&self, _lost: &LostCommit, _same_primary: bool) -> Result<Option<bool>> {
         Ok(None)
+    }
+
+    /// Whether this primary has every commit of the claim's primary, and no other. The caller has
+    /// checked that it is the primary of the next generation.
+    async fn confirms_replay(&self, _claim: &Claim) -> Result<bool> {
+        Ok(false)
     }
 
     /// Whether this primary is certain never to issue a value that its predecessor issued.

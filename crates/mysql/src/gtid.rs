@@ -182,6 +182,14 @@ impl History {
         self.last().map_or(0, |(_, seq)| seq)
     }
 
+    /// The number of transactions in all domains, without MySQL's marker transactions.
+    pub fn commits(&self) -> u64 {
+        match self.set.count() {
+            0 => self.count().saturating_add(self.count_in_other_domains()),
+            all => all - self.set.markers(),
+        }
+    }
+
     /// The GTID of the last transaction; empty if there is none.
     pub fn last_gtid(&self) -> String {
         self.last().map_or(String::new(), |(id, seq)| format!("{DOMAIN}-{id}-{seq}"))

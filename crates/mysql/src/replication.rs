@@ -6,6 +6,7 @@ pub(crate) mod blockers;
 pub(crate) mod commit_markers;
 pub(crate) mod events;
 pub(crate) mod gtid_set;
+pub(crate) mod markers;
 pub(crate) mod net_timeout;
 pub(crate) mod outsiders;
 pub(crate) mod primary;

@@ -59,6 +59,7 @@ pub use server::inspect::{DataDir, Foreign};
 pub use server::installation::{Installation, VERSIONS};
 pub use server::instance::{Base, Instance, Layout, StartCommand, Upstream};
 pub use server::log::RECEIVER_LIBRARY;
+pub use server::open_transactions::OpenTransactions;
 pub use server::private::PrivateServer;
 pub use server::roles::{ADMIN_ROLE, REPLICATION_ROLE, RoleCheck, RoleFacts, verifier};
 pub use server::sequences::SequencePositions;

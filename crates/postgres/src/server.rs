@@ -15,6 +15,7 @@ pub(crate) mod instance;
 pub(crate) mod lock_table;
 pub(crate) mod log;
 pub(crate) mod observe;
+pub(crate) mod open_transactions;
 pub(crate) mod private;
 pub(crate) mod recovery_sync;
 pub(crate) mod roles;

@@ -30,6 +30,8 @@ const OFF_ROLE: &str =
 pub(crate) enum Verdict {
     /// The statements do nothing but what their text says.
     Plain,
+    /// A write uses a view, which may read rows that it does not lock.
+    Dependent,
     /// A changed table may have a trigger.
     Triggered,
     /// A view or a storage engine may have an effect that no rollback undoes.
@@ -75,7 +77,7 @@ pub(crate) fn of_table(database: &[u8], table: &[u8]) -> String {
 
 /// Looks the names up, and the tables of the views among them.
 pub(crate) async fn judge(server: &mut Server, mut names: Names) -> Result<Verdict, QueryError> {
-    let mut changed = BTreeSet::new();
+    let (mut changed, mut is_dependent) = (BTreeSet::new(), false);
     for _ in 0..DEPTH_MAX {
         if names.0.values().map(BTreeMap::len).sum::<usize>() > NAMES_MAX {
             break;
@@ -93,6 +95,7 @@ pub(crate) async fn judge(server: &mut Server, mut names: Names) -> Result<Verdi
                     return Ok(Verdict::Opaque);
                 };
                 let engine = ascii(engine.as_deref().unwrap_or_default()).to_ascii_lowercase();
+                is_dependent |= writes && kind == b"VIEW";
                 let is_plain = match kind.as_slice() {
                     b"VIEW" => add_view(server, &database, table, writes, &mut names).await?,
                     b"SYSTEM VIEW" => true,
@@ -108,7 +111,10 @@ pub(crate) async fn judge(server: &mut Server, mut names: Names) -> Result<Verdi
             }
         }
         if names.0.is_empty() {
-            return judge_triggers(server, changed).await;
+            return Ok(match judge_triggers(server, changed).await? {
+                Verdict::Plain if is_dependent => Verdict::Dependent,
+                verdict => verdict,
+            });
         }
     }
     Ok(Verdict::Opaque)
@@ -130,7 +136,8 @@ async fn tables(
     server.command(select).await
 }
 
-/// Adds the tables of a view. Returns false if its definition is hidden or calls a stored function.
+/// Adds the tables of a view. Returns false if its definition is hidden, locks rows or calls a
+/// stored function.
 async fn add_view(
     server: &mut Server,
     database: &[u8],
@@ -145,7 +152,7 @@ async fn add_view(
     let survey = Survey::of(&definition, Syntax { backslashes: true, ansi_quotes: true });
     // A view can read tables and views that the account cannot see.
     survey.sources.iter().for_each(|name| names.insert(name, Some(database), writes, true));
-    Ok(!survey.is_excluded)
+    Ok(!survey.is_excluded && !survey.locks)
 }
 
 async fn judge_triggers(

@@ -104,9 +104,15 @@ impl<'a> ServerSearch<'a> {
         Self { proxy, origin, hold: Hold::new(&proxy.shared) }
     }
 
-    /// Like [`Self::new`], for a session that had been `idle` for this long.
-    pub fn for_session(proxy: &'a Proxy, origin: &'a Origin, idle: Duration) -> Self {
-        Self { proxy, origin, hold: Hold::for_session(&proxy.shared, idle) }
+    /// Like [`Self::new`], for a session that had been `idle` for this long. For `is_replay`, see
+    /// [`Hold::for_replay`].
+    pub fn for_session(
+        proxy: &'a Proxy,
+        origin: &'a Origin,
+        idle: Duration,
+        is_replay: bool,
+    ) -> Self {
+        Self { proxy, origin, hold: Hold::for_session(&proxy.shared, idle).for_replay(is_replay) }
     }
 
     /// Joins the group of a parallel dump on the read-only port.

@@ -40,12 +40,23 @@ pub(crate) struct Channel {
     pub sequence: u8,
     /// The peer has closed the connection or announced that it will. A timeout does not set this.
     pub is_closed: bool,
+    /// The first error of a read or a write.
+    pub failure: Option<io::ErrorKind>,
 }
 
 impl Channel {
     pub fn new(stream: Stream) -> Self {
         let (input, output) = (Vec::new(), Vec::new());
-        Self { stream, input, taken: 0, output, given: 0, sequence: 0, is_closed: false }
+        Self {
+            stream,
+            input,
+            taken: 0,
+            output,
+            given: 0,
+            sequence: 0,
+            is_closed: false,
+            failure: None,
+        }
     }
 
     /// Upgrades the connection to TLS.
@@ -99,6 +110,7 @@ impl Channel {
     fn noting_close(&mut self, result: io::Result<()>) -> io::Result<()> {
         use io::ErrorKind::{BrokenPipe, ConnectionReset, UnexpectedEof};
         result.inspect_err(|error| {
+            self.failure.get_or_insert(error.kind());
             self.is_closed |= matches!(error.kind(), UnexpectedEof | ConnectionReset | BrokenPipe);
         })
     }

@@ -10,6 +10,7 @@ use crate::{
     session::{Delivered, Session, SessionEnd},
 };
 use sempre_model::replay::ReplayFailure;
+use sempre_route::replay::Ending;
 use sempre_wire::my::{
     Analysis, Failure, Head, ResponseKind, Upload, code, command,
     outcome::{InFlightOutcome, outcome},
@@ -282,6 +283,8 @@ impl Session<'_> {
                     if let Some(link) = self.link.as_ref().filter(|_| out_of_group) {
                         self.proxy.shared.sessions.failed(&link.candidate.target.member);
                     }
+                    // A primary that refuses writes commits nothing with the released locks.
+                    self.claim(rollback.is_none().then_some(Ending::Cut { is_in_request: false }));
                     self.leave().await;
                     self.discard_autocommit(command);
                     // For a ROLLBACK, the loss of the transaction is the requested result.

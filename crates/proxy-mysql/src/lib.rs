@@ -28,6 +28,7 @@ mod internal_query;
 mod kills;
 mod login;
 mod ndb;
+mod precedence;
 mod preflight;
 mod recording;
 mod recovery;

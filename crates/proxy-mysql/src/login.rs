@@ -73,6 +73,8 @@ pub(crate) async fn log_in<'a>(
         status: 0,
         wrote: false,
         recording: Default::default(),
+        precedence: None,
+        has_passed_barrier: false,
         autocommit: None,
         writes_directly: false,
         deferred: false,
@@ -83,7 +85,6 @@ pub(crate) async fn log_in<'a>(
         scramble,
     });
     session.set_link(link);
-    proxy.shared.replays.wait().await;
     let certificate_proof = match (&session.identity.secret, certificate) {
         (Secret::Native(key), Some(certificate)) => key.vouch(&scramble, &certificate),
         _ => Vec::new(),

@@ -11,25 +11,15 @@ use crate::{
     session::{Delivered, Session, SessionEnd},
 };
 use sempre_model::replay::ReplayFailure;
-use sempre_route::replay::Precedence;
 use sempre_wire::my::{
     Done, Piece, ResponseKind, outcome::InFlightOutcome, packet::HEAD, status, text::StatementClass,
 };
 
 impl Session<'_> {
-    fn announce(&self) -> Option<Precedence> {
-        (!self.recording.steps.is_empty()).then(|| self.proxy.shared.replays.announce())
-    }
-
     /// Replays the open transaction, of which no statement was running. Returns whether it could.
     pub async fn recover_transaction(&mut self) -> Result<bool, SessionEnd> {
-        let precedence = self.announce();
         let result = self.replay(&mut Pending::default()).await?;
-        drop(precedence);
         self.proxy.shared.counters.count_replay(result);
-        if result.is_ok() {
-            self.proxy.shared.replays.wait().await;
-        }
         Ok(result.is_ok())
     }
 
@@ -42,7 +32,6 @@ impl Session<'_> {
         again: bool,
     ) -> Result<bool, SessionEnd> {
         let (class, is_wrapped) = (command.class(), self.autocommit.is_some());
-        let precedence = self.announce();
         // The router commits a statement only after it has the complete response.
         let is_committed = match self.autocommit.as_deref() {
             Some(Autocommit { end: Some(Err(_)), .. }) => Some(true),
@@ -101,7 +90,6 @@ impl Session<'_> {
         };
         let result = self.replay(&mut pending).await?;
         let in_doubt = pending.in_doubt;
-        drop(precedence);
         if let Err(why) = result {
             return self.give_up(command, why, in_doubt).await;
         }
@@ -110,7 +98,6 @@ impl Session<'_> {
             Delivered::Nothing => self.proxy.shared.counters.count_replay(Ok(())),
             _ => command.seen = Some(Box::new(seen)),
         }
-        self.proxy.shared.replays.wait().await;
         Ok(true)
     }
 

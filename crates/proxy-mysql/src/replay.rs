@@ -12,7 +12,7 @@ use crate::{
     internal_query::{QueryError, ascii, query},
     recording::{Recording, Step},
     server_connection::Server,
-    session::{Session, SessionEnd},
+    session::{Delivered, Session, SessionEnd},
     state::{Context, Outcome},
 };
 use sempre_model::replay::ReplayFailure::{self, *};
@@ -27,10 +27,6 @@ use tokio::time::timeout;
 
 /// The longest time for the checks and the statements of one replay, after the login.
 const REPLAY_TIMEOUT: Duration = Duration::from_secs(30);
-/// The longest wait of a replayed statement for a lock, seconds. The transaction had its locks, so a
-/// wait means that other work came first, and the result will probably differ.
-const LOCK_WAIT_MAX: u64 = 3;
-const LOCK_TIMEOUTS: [&str; 2] = ["innodb_lock_wait_timeout", "lock_wait_timeout"];
 const LOCK_WAIT_TIMEOUT: u16 = 1205;
 /// Character sets in which a quote or a backslash can be part of a character.
 const AMBIGUOUS: [&str; 5] = ["big5", "cp932", "gb18030", "gbk", "sjis"];
@@ -52,10 +48,10 @@ pub(crate) struct Pending<'c> {
 }
 
 /// The text of a statement, and the settings that it was prepared with.
-type Source<'a> = (&'a [u8], Option<&'a Context>);
+pub(crate) type Source<'a> = (&'a [u8], Option<&'a Context>);
 
 impl Step {
-    fn source(&self) -> Source<'_> {
+    pub fn source(&self) -> Source<'_> {
         match &self.prepared {
             Some((text, context)) => (&text[..], Some(&**context)),
             None => (&self.bytes[HEAD + 1..], None),
@@ -84,6 +80,7 @@ impl Session<'_> {
         &mut self,
         pending: &mut Pending<'_>,
     ) -> Result<Result<(), ReplayFailure>, SessionEnd> {
+        let is_serializable = self.holds_locks(&Survey::default());
         let mut recording = std::mem::take(&mut self.recording);
         // The client would get an error for its cursor or long data in the replayed transaction.
         if recording.is_open && self.statements.has_server_state(self.attachment) {
@@ -95,8 +92,6 @@ impl Session<'_> {
         if !self.can_migrate() {
             return Ok(Err(SessionState));
         }
-        let timeouts = LOCK_TIMEOUTS
-            .map(|name| self.state.variables.get(name).map_or("DEFAULT".into(), ascii));
         let is_off = self.state.is_replay_off();
         let mut settings = recording.settings.take().filter(|_| !pending.only_checks);
         if let Some(settings) = &mut settings {
@@ -109,8 +104,18 @@ impl Session<'_> {
             (Err(SessionEnd::Silent), _) => return Err(SessionEnd::Silent),
             (Ok(()), Some(cut)) => {
                 let work = async {
-                    let keys = self.admit(&recording, pending, is_off).await?;
-                    self.repeat(&recording, keys, &timeouts, settings.is_some()).await
+                    let admitted = self.admit(&recording, pending, (is_off, is_serializable));
+                    let (keys, holds) = admitted.await?;
+                    let precedence = match holds {
+                        true => Some(self.precedence.take().ok_or(LocksLost)?),
+                        false => None,
+                    };
+                    let (shared, link) = (&self.proxy.shared, self.link.as_ref().ok_or(LostAgain)?);
+                    let member = link.candidate.target.member.clone();
+                    self.precedence = None;
+                    let repeat = self.repeat(&recording, keys, settings.is_some());
+                    let Some(precedence) = precedence else { return repeat.await };
+                    precedence.run(shared, &member, repeat).await.unwrap_or(Err(NotConfirmed))
                 };
                 let result = cut.during(timeout(REPLAY_TIMEOUT, work)).await;
                 result.map_or(Err(LostAgain), |result| result.unwrap_or(Err(Timeout)))
@@ -118,6 +123,7 @@ impl Session<'_> {
             _ if self.proxy.shared.table.borrow().primary.is_none() => Err(Timeout),
             _ => Err(SessionState),
         };
+        self.precedence = None;
         if let Some(settings) = &mut settings {
             self.state.swap_settings(settings);
         }
@@ -127,11 +133,15 @@ impl Session<'_> {
                 self.recording = recording;
             }
             (Ok(()), _) => {}
-            (Err(LostAgain | Timeout), Some(cut)) => {
+            (Err(why @ (LostAgain | Timeout | NotConfirmed)), Some(cut)) => {
                 // The server may still run a statement, which the next connection kills.
                 (self.status, self.in_doubt) = (self.status | status::IN_TRANSACTION, false);
                 self.lost(cut.reason()).await?;
                 self.transaction_lost = false;
+                if why != LostAgain {
+                    // A statement that waits for a lock would keep the other locks of the replay.
+                    self.kill_abandoned().await;
+                }
             }
             (Err(_), _) => self.disconnect().await,
         }
@@ -171,7 +181,7 @@ impl Session<'_> {
         Ok(survey)
     }
 
-    fn syntax(&self, (_, context): Source<'_>) -> Syntax {
+    pub fn syntax(&self, (_, context): Source<'_>) -> Syntax {
         let mode = ascii(self.state.variables.get("sql_mode").unwrap_or_default());
         Syntax {
             backslashes: self.status & status::NO_BACKSLASHES == 0,
@@ -179,20 +189,24 @@ impl Session<'_> {
         }
     }
 
-    /// Checks that all statements may run again. Returns the key to force for each step to repeat.
+    /// Checks that all statements may run again. Returns the key to force for each step to repeat,
+    /// and whether the steps have taken locks.
     async fn admit(
         &mut self,
         recording: &Recording,
         pending: &mut Pending<'_>,
-        is_off: bool,
-    ) -> Result<Vec<Option<Forced>>, ReplayFailure> {
+        (is_off, is_serializable): (bool, bool),
+    ) -> Result<(Vec<Option<Forced>>, bool), ReplayFailure> {
         let (mut names, mut is_excluded, mut writes) = (Names::default(), false, false);
+        let (mut holds, mut is_dependent) = (false, false);
         for (at, step) in recording.steps.iter().enumerate() {
             let (survey, effects) =
                 (self.survey(step.source(), &mut names)?, &step.analysis.effects);
             // The results of an earlier statement are not restored, so the client must have seen them.
             let is_compared = step.analysis.sort == StatementClass::Reads && !effects.changes;
             writes |= survey.writes;
+            holds |= survey.writes || survey.locks || is_serializable && !survey.begins;
+            is_dependent |= survey.is_dependent;
             // Without a BEGIN, the steps would commit one by one.
             let has_begun = at > 0 || recording.begins;
             is_excluded |= survey.is_excluded
@@ -200,6 +214,7 @@ impl Session<'_> {
                 || survey.begins && has_begun
                 || effects.reads.diagnostics() && !is_compared;
         }
+        let has_written = writes;
         if let Some(command) = pending.command {
             let statement = command.statement.and_then(|id| self.statements.get(id));
             let prepared: Option<(Arc<[u8]>, Arc<Context>)> = match statement {
@@ -213,6 +228,9 @@ impl Session<'_> {
             let survey = self.survey(source, &mut names)?;
             writes |= survey.writes;
             is_excluded |= (survey.is_excluded || survey.begins) && !pending.is_unseen_read;
+            // It runs again after the barrier, but the client has seen rows that it had locked.
+            is_excluded |= self.delivered != Delivered::Nothing
+                && (survey.writes || survey.locks || is_serializable && recording.is_open);
         }
         // With this setting of MySQL, a foreign key fires the triggers of a table that no text names.
         is_excluded |= writes && self.is_set("enable_cascade_triggers");
@@ -221,7 +239,7 @@ impl Session<'_> {
         let is_unchecked = pending.only_checks && recording.refusal.is_some();
         pending.in_doubt &= verdict == Verdict::Opaque || is_unchecked;
         if pending.only_checks {
-            return if pending.in_doubt { Err(OutcomeUnknown) } else { Ok(Vec::new()) };
+            return if pending.in_doubt { Err(OutcomeUnknown) } else { Ok((Vec::new(), false)) };
         }
         if is_off || admission::is_off_for_account(self.server()?).await? {
             return Err(Disabled);
@@ -233,6 +251,9 @@ impl Session<'_> {
         if is_excluded || is_triggered || verdict == Verdict::Opaque {
             return Err(Excluded);
         }
+        if has_written && (is_dependent || verdict == Verdict::Dependent) {
+            return Err(DependentWrite);
+        }
         if !recording.steps.is_empty() && self.state.has_set_pending_value() {
             return Err(SessionState);
         }
@@ -243,7 +264,7 @@ impl Session<'_> {
         if reads_insert_id && !has_insert_id && !pending.is_unseen_read {
             return Err(GeneratedKey);
         }
-        Ok(keys)
+        Ok((keys, holds))
     }
 
     /// Whether the server has this Boolean variable, and it is on.
@@ -288,24 +309,17 @@ impl Session<'_> {
         Ok(forced)
     }
 
-    /// Runs one step for each entry of `keys`. `timeouts` are the session's own lock timeouts.
+    /// Runs one step for each entry of `keys`.
     async fn repeat(
         &mut self,
         recording: &Recording,
         keys: Vec<Option<Forced>>,
-        timeouts: &[String; 2],
         sets_variables: bool,
     ) -> Result<(), ReplayFailure> {
-        let set_timeouts = |[rows, tables]: [&str; 2]| {
-            query(format!("SET SESSION {}={rows},{}={tables}", LOCK_TIMEOUTS[0], LOCK_TIMEOUTS[1]))
-        };
-        let own = set_timeouts([&timeouts[0], &timeouts[1]]);
         // Without autocommit, the queries of the catalog may have begun a transaction.
         let mut commands = vec![query("ROLLBACK AND NO CHAIN NO RELEASE")];
         let is_open = recording.is_open && keys.len() == recording.steps.len();
         if is_open {
-            let limit = LOCK_WAIT_MAX.to_string();
-            commands.push(set_timeouts([&limit, &limit]));
             commands.extend(self.state.rewind(&recording.beginning));
         }
         self.server()?.commands(&commands).await.map_err(QueryError::from)?.check()?;
@@ -319,7 +333,6 @@ impl Session<'_> {
             runs_code |= step.analysis.effects.runs_code;
         }
         let server = &mut self.link.as_mut().ok_or(LostAgain)?.server;
-        server.command(own).await?;
         self.state.replayed(server, runs_code, sets_variables).await?;
         self.status = server.status;
         // A driver may have cancelled the pending statement in the meantime.

@@ -18,7 +18,12 @@ use crate::{
     statements::{Attachment, Statements},
 };
 use sempre_route::{
-    CutReason, RoutedBackend, clients::Listing, final_message, hold::Hold, sessions::Cut,
+    CutReason, RoutedBackend,
+    clients::Listing,
+    final_message,
+    hold::Hold,
+    replay::{Ending, Precedence},
+    sessions::Cut,
     stats::count,
 };
 use sempre_wire::my::{Failure, SCRAMBLE, capability::CACHE_METADATA, status};
@@ -55,6 +60,10 @@ pub(crate) struct Session<'a> {
     /// The open transaction may have written.
     pub wrote: bool,
     pub recording: Recording,
+    /// Other sessions wait for this one's replay.
+    pub precedence: Option<Box<Precedence>>,
+    /// The server connection has not waited for the other replays yet.
+    pub has_passed_barrier: bool,
     /// The router has begun a transaction for the command in flight.
     pub autocommit: Option<Box<Autocommit>>,
     /// The client would notice such a transaction, so it gets none.
@@ -141,6 +150,7 @@ impl Session<'_> {
                 self.transaction_lost = !matches!(recovered, Ok(true));
                 done = recovered.map(drop);
             }
+            self.precedence = None;
             if let Err(over) = done {
                 if let SessionEnd::Failed(failure) = &over {
                     let why = String::from_utf8_lossy(&failure.message);
@@ -219,10 +229,12 @@ impl Session<'_> {
     /// Handles the loss of the server connection. Fails if the server ended the session
     /// deliberately.
     pub async fn lost(&mut self, mut reason: Option<CutReason>) -> Result<(), SessionEnd> {
+        let mut ending = Some(Ending::Cut { is_in_request: true });
         if reason.is_none() {
-            Box::pin(self.check_terminated()).await?;
+            ending = Box::pin(self.check_terminated()).await?;
             reason = self.link.as_ref().and_then(|link| link.ticket.cut.reason());
         }
+        self.claim(ending);
         self.abandoned = AbandonedConnection::of(self);
         self.transaction_lost |= self.status & status::IN_TRANSACTION != 0;
         self.state.disconnected(self.status);
@@ -267,14 +279,15 @@ impl Session<'_> {
 
     /// Migrates the session if it has no server, as soon as there is one.
     pub async fn attach(&mut self) -> Result<(), SessionEnd> {
-        if self.link.is_none() {
-            self.connect().await?;
-            Box::pin(self.proxy.shared.replays.wait()).await;
+        self.precedence = None;
+        self.connect().await?;
+        if self.has_passed_barrier {
+            Box::pin(self.give_way()).await;
         }
         Ok(())
     }
 
-    /// Like [`Self::attach`], but does not wait for the replays of other sessions.
+    /// Like [`Self::attach`], but a session with precedence does not wait for the replays of others.
     pub async fn connect(&mut self) -> Result<(), SessionEnd> {
         if self.link.is_some() {
             return Ok(());
@@ -282,6 +295,7 @@ impl Session<'_> {
         if let Some(what) = self.migration_blocker() {
             return Err(SessionEnd::Failed(lost_state(&what)));
         }
+        self.has_passed_barrier = self.precedence.is_some();
         // Large, rarely used futures are boxed, because an idle session reserves memory for every
         // future that it may await.
         let link = Box::pin(async {
@@ -295,7 +309,8 @@ impl Session<'_> {
             let (state, abandoned) =
                 ((&mut self.state, Purpose::Migration), self.abandoned.as_ref());
             let (origin, idle) = (&self.listing.origin, self.idle_before);
-            let mut search = ServerSearch::for_session(self.proxy, origin, idle);
+            let mut search =
+                ServerSearch::for_session(self.proxy, origin, idle, self.has_passed_barrier);
             search.link(None, &mut self.client, &mut identity, state, abandoned).await
         });
         let link = link.await?;

@@ -11,7 +11,7 @@ use crate::{
     server_connection::{ConnectError, Greeted, Identity, ServerConnection},
     session::{Delivered, Session, SessionEnd},
 };
-use sempre_route::{Role, connect, origin::Origin};
+use sempre_route::{Role, connect, origin::Origin, replay::Ending};
 use sempre_wire::my::{Failure, Head, code, packet::HEAD};
 use std::time::Duration;
 use tokio::time::{Instant, timeout};
@@ -23,16 +23,19 @@ const TIMEOUT_GRACE: Duration = Duration::from_secs(2);
 
 impl Session<'_> {
     /// Fails if the server has ended the session on purpose. The client then gets its error.
-    pub async fn check_terminated(&mut self) -> Result<(), SessionEnd> {
+    /// Otherwise returns how the connection has ended, unless its server has outlived it.
+    pub async fn check_terminated(&mut self) -> Result<Option<Ending>, SessionEnd> {
         let Some(link) = self.link.as_ref().filter(|link| link.server.channel.is_closed) else {
-            return Ok(());
+            return Ok(None);
         };
+        let ending = link.server.channel.failure.map_or(Ending::Closed, Ending::Failed);
+        let mut has_greeted = false;
         let (proxy, cut) = (self.proxy, link.ticket.cut.clone());
-        let probe = probe(proxy, link, &self.identity, &self.listing.origin);
+        let probe = probe(proxy, link, &self.identity, &self.listing.origin, &mut has_greeted);
         let is_up = cut.during(timeout(PROBE_TIMEOUT, probe)).await == Some(Ok(true));
         // During a change of primary the agents disconnect clients.
         if !is_up || cut.is_draining() || proxy.shared.table.borrow().primary.is_none() {
-            return Ok(());
+            return Ok((!has_greeted).then_some(ending));
         }
         tracing::debug!("the server has ended a session");
         Err(self.pass_last_error())
@@ -69,29 +72,24 @@ impl Session<'_> {
     }
 }
 
-/// Whether the server process behind `link` still runs and admits clients.
+/// Whether the server process behind `link` still runs and admits clients. `has_greeted` is set as
+/// soon as it has answered.
 async fn probe(
     proxy: &super::Proxy,
     link: &ServerConnection,
     identity: &Identity,
     origin: &Origin,
+    has_greeted: &mut bool,
 ) -> bool {
     let candidate = &link.candidate;
     let Ok((stream, host)) = connect::to_target(&candidate.target).await else { return false };
-    let verified = proxy.shared.coalescer.verify(
-        &candidate.target.member,
-        candidate.generation,
-        Instant::now(),
-    );
-    if candidate.role == Role::Primary && !verified.await {
-        return false;
-    }
     let login = async {
         let mut greeted = Greeted::read(stream, host).await?;
         // Connection ids grow as long as a server runs.
         if greeted.greeting.connection <= link.server.connection {
             return Ok(false);
         }
+        *has_greeted = true;
         proxy.headers.send(&mut greeted, origin).await?;
         if matches!(identity.secret, Secret::Relayed) {
             greeted.abandon().await;
@@ -107,12 +105,17 @@ async fn probe(
             Err(QueryError::Lost(_)) => Ok(false),
         }
     };
-    match login.await {
+    let made = Instant::now();
+    let is_up = match login.await {
         Ok(is_up) => is_up,
         Err(ConnectError::Login(SessionEnd::Failed(failure))) => {
             !code::UNAVAILABLE.contains(&failure.code)
         }
         Err(ConnectError::Full(_)) => true,
         Err(ConnectError::Retry(_) | ConnectError::Login(SessionEnd::Silent)) => false,
-    }
+    };
+    let (coalescer, member) = (&proxy.shared.coalescer, &candidate.target.member);
+    // A replay that has lost its connection must not wait at the barrier.
+    let verified = coalescer.verify_for(true, member, candidate.generation, made);
+    is_up && (candidate.role != Role::Primary || verified.await)
 }

@@ -8,10 +8,14 @@ pub(crate) mod catalog;
 pub(crate) mod tests;
 mod verdicts;
 
-use crate::exchange::{Exchange, ExchangeError};
+use crate::{
+    exchange::{Exchange, ExchangeError},
+    generated_keys::reads_last_value,
+};
 use catalog::Position;
 use sempre_model::replay::ReplayFailure;
-use sempre_wire::pg::state::{Exclusion, Language, References};
+use sempre_wire::pg::state::{Exclusion, Footprint, Language, References};
+use std::collections::BTreeSet;
 use verdicts::Verdicts;
 
 /// The deepest nesting of functions that is followed. Each level takes one query.
@@ -28,25 +32,38 @@ const SCOPE: &str = "select extract(epoch from pg_postmaster_start_time()), pg_i
 /// Lower OIDs belong to built-in objects.
 const FIRST_USER_OID: u32 = 16384;
 
-const EXCLUDED: Admission = Admission::Refused(ReplayFailure::Excluded);
+const EXCLUDED: Admission = Err(ReplayFailure::Excluded);
 
-/// Whether statements may run again.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Admission {
-    /// They wrote nothing and had no other effect, whether or not they ended.
-    ReadOnly,
-    /// A rollback undoes all their effects.
-    Replayable,
-    /// They must not run again.
-    Refused(ReplayFailure),
+/// What statements may do, if a rollback undoes all of it. Otherwise they must not run again.
+pub(crate) type Admission = Result<Reach, ReplayFailure>;
+
+/// What statements may do, with the objects that they use.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Reach {
+    /// They may write, or lock through an object. Otherwise they had no effect, whether or not they
+    /// ended.
+    pub writes: bool,
+    /// A function, a trigger, a policy, a rule or a changed view reads rows that it may not lock.
+    pub reads_tables: bool,
+    /// A function that a query can call may write.
+    pub has_writer: bool,
 }
 
-impl From<Exclusion> for Admission {
-    fn from(exclusion: Exclusion) -> Self {
-        match exclusion {
-            Exclusion::Disabled => Self::Refused(ReplayFailure::Disabled),
-            Exclusion::Unsafe => EXCLUDED,
-        }
+/// The result of a walk through the catalog.
+pub(crate) struct Findings {
+    pub reach: Reach,
+    /// The references in the bodies of the functions that were reached.
+    pub bodies: References,
+    /// An object other than a column default reads the clock.
+    pub reads_clock: bool,
+    /// The tables and columns whose defaults do.
+    pub clock_defaults: BTreeSet<(String, String)>,
+}
+
+fn refusal(exclusion: Exclusion) -> ReplayFailure {
+    match exclusion {
+        Exclusion::Disabled => ReplayFailure::Disabled,
+        Exclusion::Unsafe => ReplayFailure::Excluded,
     }
 }
 
@@ -60,8 +77,9 @@ pub(crate) async fn admit(
     types: &[u32],
 ) -> Result<Admission, ExchangeError> {
     let mut asked = References::default();
-    if let Err(exclusion) = texts.iter().try_for_each(|text| asked.read(text, Language::Sql)) {
-        return Ok(exclusion.into());
+    let mut texts = texts.iter().filter(|text| !reads_last_value(text));
+    if let Err(exclusion) = texts.try_for_each(|text| asked.read(text, Language::Sql)) {
+        return Ok(Err(refusal(exclusion)));
     }
     let types = types.iter().filter(|oid| **oid >= FIRST_USER_OID);
     asked.names.extend(types.map(|oid| ('t', oid.to_string())));
@@ -72,7 +90,7 @@ pub(crate) async fn admit(
         return Ok(EXCLUDED);
     };
     if !scope.is_on {
-        return Ok(Exclusion::Disabled.into());
+        return Ok(Err(ReplayFailure::Disabled));
     }
     if asked.needs_standard_syntax && !scope.is_standard {
         return Ok(EXCLUDED);
@@ -82,42 +100,26 @@ pub(crate) async fn admit(
     if let Some(known) = verdicts.get(&asked) {
         return Ok(known);
     }
-    let Some((admission, bodies)) = follow(server, Position::Idle, &asked).await? else {
-        return Ok(EXCLUDED);
-    };
+    let Some(found) = follow(server, Position::Idle, &asked).await? else { return Ok(EXCLUDED) };
     // A function that sets the search path changes the meaning of other names too.
-    if !bodies.any_schema {
+    let is_shared = !found.as_ref().is_ok_and(|found| found.bodies.any_schema);
+    let admission = found.map(|found| found.reach);
+    if is_shared {
         verdicts.add(asked, admission);
     }
     Ok(admission)
 }
 
-/// Whether a function that this statement may run has `name` in its body. The session is in a
-/// transaction block.
-pub(crate) async fn functions_may_use(
-    server: &mut Exchange<'_>,
-    text: &[u8],
-    name: &str,
-) -> Result<bool, ExchangeError> {
-    let mut asked = References::default();
-    if asked.read(text, Language::Sql).is_err() {
-        return Ok(true);
-    }
-    Ok(follow(server, Position::InBlock, &asked).await?.is_none_or(|(admission, bodies)| {
-        matches!(admission, Admission::Refused(_)) || bodies.names.contains(&('r', name.to_owned()))
-    }))
-}
-
-/// Returns the verdict, and the references in the bodies of the functions that were reached.
-/// `None`: the catalog could not be read.
-async fn follow(
+/// Follows the names to all objects that they can reach. `None`: the catalog could not be read.
+pub(crate) async fn follow(
     server: &mut Exchange<'_>,
     position: Position,
     asked: &References,
-) -> Result<Option<(Admission, References)>, ExchangeError> {
+) -> Result<Option<Result<Findings, ReplayFailure>>, ExchangeError> {
     // The settings in a function's definition apply only while it runs.
     let (mut bodies, mut definitions) = (References::default(), References::default());
-    let mut previous = None;
+    let (mut functions, mut triggers) = (Footprint::default(), Footprint::default());
+    let (mut clock_defaults, mut previous) = (BTreeSet::new(), None);
     for _level in 0..=DEPTH_MAX {
         let names = catalog::array(
             asked.names.union(&bodies.names).map(|(kind, name)| format!("{kind}{name}")),
@@ -128,9 +130,13 @@ async fn follow(
             asked.any_schema || bodies.any_schema || (has_bodies && definitions.any_schema);
         let parameters = [names, signs, any_schema.to_string()];
         if previous.as_ref() == Some(&parameters) {
-            let writes = asked.writes || bodies.writes;
-            let admission = if writes { Admission::Replayable } else { Admission::ReadOnly };
-            return Ok(Some((admission, bodies)));
+            let reach = Reach {
+                writes: asked.writes || bodies.writes || functions.locks || triggers.locks,
+                reads_tables: functions.reads_tables || triggers.reads_tables,
+                has_writer: functions.writes,
+            };
+            let reads_clock = functions.reads_clock || triggers.reads_clock;
+            return Ok(Some(Ok(Findings { reach, bodies, reads_clock, clock_defaults })));
         }
         let values = parameters.each_ref().map(String::as_str);
         let Some(answer) = catalog::query(server, position, WALK, &values).await? else {
@@ -139,26 +145,34 @@ async fn follow(
         previous = Some(parameters);
         for row in &answer.rows {
             let [verdict, detail] = &row[..] else { return Ok(None) };
-            let read = match verdict.as_str() {
-                "sql" => bodies.read(detail.as_bytes(), Language::Sql),
-                "plpgsql" => bodies.read(detail.as_bytes(), Language::PlPgSql),
+            let mut read = Ok(());
+            match verdict.as_str() {
+                "sql" | "plpgsql" | "trigger" => {
+                    let language = if verdict == "sql" { Language::Sql } else { Language::PlPgSql };
+                    read = bodies.read(detail.as_bytes(), language);
+                    let all = if verdict == "trigger" { &mut triggers } else { &mut functions };
+                    all.add_body(detail);
+                }
                 "setting" => {
                     let (name, value) = detail.split_once('=').unwrap_or_default();
-                    definitions.setting(name, value)
+                    read = definitions.setting(name, value);
                 }
-                "writes" => {
-                    bodies.writes = true;
-                    Ok(())
+                "writes" => bodies.writes = true,
+                "reads" => functions.reads_tables = true,
+                "clock" => functions.reads_clock = true,
+                "default" => {
+                    let (table, column) = detail.split_once('\u{1f}').unwrap_or_default();
+                    clock_defaults.insert((table.to_owned(), column.to_owned()));
                 }
-                _ => Err(Exclusion::Unsafe),
-            };
+                _ => read = Err(Exclusion::Unsafe),
+            }
             if let Err(exclusion) = read {
-                return Ok(Some((exclusion.into(), bodies)));
+                return Ok(Some(Err(refusal(exclusion))));
             }
         }
         if bodies.needs_standard_syntax && !answer.is_standard {
             break;
         }
     }
-    Ok(Some((EXCLUDED, bodies)))
+    Ok(Some(Err(ReplayFailure::Excluded)))
 }

@@ -65,11 +65,9 @@ impl Session<'_> {
     /// Waits for a server and attaches the session to it.
     pub(crate) async fn attach(&mut self) -> Result<(), SessionEnd> {
         if self.link.is_none() {
+            self.replay.has_passed_barrier = self.replay.claimant.is_some();
             self.find_server().await?;
             self.terminate_abandoned().await;
-            if self.replay.precedence.is_none() {
-                self.proxy.shared.replays.wait().await;
-            }
         }
         Ok(())
     }
@@ -77,7 +75,10 @@ impl Session<'_> {
     async fn find_server(&mut self) -> Result<(), SessionEnd> {
         let idle = self.activity.waiting();
         let proxy = self.proxy;
-        let mut permit = Some(proxy.pools.enter(&self.pool, self.client.stream()).await?);
+        let mut permit = self.replay.claimant.as_mut().and_then(|claimant| claimant.permit.take());
+        if permit.is_none() {
+            permit = Some(proxy.pools.enter(&self.pool, self.client.stream()).await?);
+        }
         let preferred = self.startup.preferred_server(&proxy.shared);
         let mut warm = self.take_warm();
         while warm.is_none()
@@ -95,7 +96,9 @@ impl Session<'_> {
                 "The router relayed the password exchange and cannot repeat the login.",
             ));
         }
-        let mut hold = Hold::for_session(&proxy.shared, idle).trying_first(preferred);
+        let mut hold = Hold::for_session(&proxy.shared, idle)
+            .trying_first(preferred)
+            .for_replay(self.replay.has_passed_barrier);
         hold.prefer(proxy.near(&self.pool, &self.startup).filter(|_| !self.lease.is_indirect()));
         loop {
             proxy.pools.evict(&self.pool.pool);
@@ -167,7 +170,7 @@ impl Session<'_> {
         self.link = Some(link);
     }
 
-    /// Logs in and restores the session. The inner error: an administrator terminated the new backend.
+    /// Logs in and restores the session. The inner error: another login would not help.
     async fn take_over(
         &mut self,
         led: RoutedConnection,
@@ -188,6 +191,7 @@ impl Session<'_> {
         match self.restore(&mut link).await {
             Ok(()) => Ok(Ok(link)),
             Err(_) if self.is_killed(&link).await => Ok(Err(SessionEnd::Raw(link.termination))),
+            Err(ConnectError::Error(error)) => Ok(Err(SessionEnd::Error(error))),
             Err(error) => Err(error),
         }
     }

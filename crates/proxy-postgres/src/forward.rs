@@ -49,6 +49,11 @@ pub(crate) enum Event {
     SplitEnds,
     /// A cancel request is in flight, and must not affect the next statement.
     Cancelling,
+    /// The client commits a replayed transaction with a kept time.
+    CheckClock {
+        /// The message has other statements too.
+        is_batch: bool,
+    },
     /// The server connection was returned to the pool.
     Shared,
     /// The session cannot continue.
@@ -61,7 +66,8 @@ pub(crate) enum Loss {
     Ended(EndNotice),
     /// The routing table ended the connection.
     Cut(CutReason),
-    /// The session left a standby that cannot run the client's statement.
+    /// The session left a standby that cannot run the client's statement, or a replayed transaction
+    /// that must not commit.
     Unsuited,
 }
 
@@ -168,7 +174,8 @@ impl Session<'_> {
                 Poll::Ready(Ok(())) => (buffer.filled().len(), true),
                 Poll::Ready(Err(error)) => {
                     // TLS reports a close without close_notify as an error too.
-                    link.reset |= error.kind() != io::ErrorKind::UnexpectedEof;
+                    let kind = Some(error.kind()).filter(|it| *it != io::ErrorKind::UnexpectedEof);
+                    link.failure = link.failure.or(kind);
                     (0, true)
                 }
                 Poll::Pending => (0, false),

@@ -388,6 +388,9 @@ impl Session<'_> {
         if !commits.hints.any(Hints::COMMITS | Hints::TWO_PHASE) {
             return None;
         }
+        if let Some(step) = self.before_timed_commit(commits.statements != 1) {
+            return Some(step);
+        }
         let known = self.transaction.is_xid_current();
         // An id does not determine the outcome of several statements. The id query could also
         // precede a statement that must be first in its transaction, such as SET TRANSACTION.

@@ -106,7 +106,7 @@ impl Session<'_> {
                 // This server is lost too.
                 None => self.link = None,
             }
-            self.replay.precedence = None;
+            self.give_way().await;
             if Instant::now() >= give_up {
                 return Ok(Outcome::Unknown("the transaction is still in progress".into()));
             }
@@ -146,10 +146,7 @@ impl Session<'_> {
                     Ok(Outcome::Unknown(format!("the new primary reported: {message}")))
                 } else {
                     match answers.rows.first()?.first()?.as_deref() {
-                        Some("committed") => {
-                            self.replay.precedence = None;
-                            committed_safely(&mut exchange).await?
-                        }
+                        Some("committed") => Ok(Outcome::Committed),
                         Some("aborted") => Ok(Outcome::RolledBack),
                         Some("in progress") => Err(()),
                         _ => Ok(Outcome::Unknown("the transaction is too old".into())),
@@ -158,7 +155,17 @@ impl Session<'_> {
             }
         };
         link.kept = exchange.rest();
-        Some(outcome)
+        if outcome != Ok(Outcome::Committed) {
+            return Some(outcome);
+        }
+        // The wait for the standbys commits a transaction, which would fail the replays of others.
+        self.give_way().await;
+        let link = self.link.as_mut()?;
+        let mut exchange =
+            Exchange::new(&mut link.stream, Side::Backend, std::mem::take(&mut link.kept));
+        let outcome = committed_safely(&mut exchange).await;
+        link.kept = exchange.rest();
+        outcome
     }
 }
 

@@ -86,6 +86,7 @@ async fn handle(session: &mut Session<'_>, event: Event) -> Result<(), SessionEn
             Some(Event::Fatal(error)) => Err(SessionEnd::Error(error)),
             _ => Ok(()),
         },
+        Event::CheckClock { is_batch } => session.check_clock(is_batch).await,
         Event::Lost(loss) => session.lost(loss).await,
         Event::Fatal(error) => Err(SessionEnd::Error(error)),
         Event::Drain if session.is_asked_to_leave() => {
@@ -246,7 +247,6 @@ async fn begin<'a>(
             let mut session = Box::new(session);
             session.lease.dump = dump;
             session.welcome(welcome);
-            proxy.shared.replays.wait().await;
             Some(session)
         }
         Err(end) => {

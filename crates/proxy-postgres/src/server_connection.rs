@@ -57,8 +57,8 @@ pub(crate) struct ServerConnection {
     pub flush: bool,
     /// A write to the server has failed.
     pub write_failed: bool,
-    /// The connection failed, and was not closed normally.
-    pub reset: bool,
+    /// How the connection failed, if it was not closed normally.
+    pub failure: Option<io::ErrorKind>,
     /// An incomplete message from the server.
     pub kept: Vec<u8>,
     pub scanner: Scanner,
@@ -231,7 +231,7 @@ pub(crate) async fn log_in(
     admission: Option<&Admission>,
     mut answerer: Answerer<'_, '_, '_>,
 ) -> Result<LoggedIn, ConnectError> {
-    let RoutedConnection { server, ticket, candidate, host, address } = led;
+    let RoutedConnection { server, ticket, candidate, host, address, .. } = led;
     let (member, role) = (candidate.target.member, candidate.role);
     let generation = candidate.generation;
     let epoch = pool.pool.epoch();
@@ -399,7 +399,7 @@ pub(crate) async fn log_in(
         sent: 0,
         flush: false,
         write_failed: false,
-        reset: false,
+        failure: None,
         kept,
         scanner: Scanner::new(Side::Backend),
         xid_prepared: false,

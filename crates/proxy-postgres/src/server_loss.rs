@@ -66,7 +66,7 @@ impl Session<'_> {
         {
             return Err(over);
         }
-        let Some(link) = self.link.take() else { return Ok(()) };
+        let Some(mut link) = self.link.take() else { return Ok(()) };
         self.changes.cancel_warm_up_requests();
         let split = self.split.leave_standby();
         if !split {
@@ -88,8 +88,6 @@ impl Session<'_> {
             generation: link.generation,
             role: link.role,
         };
-        // This releases the pool permit, which the next connection needs.
-        drop(link);
         let broken = self.client.is_broken()
             || (matches!(loss, Loss::Ended(_)) && self.tracker.breaks_copy());
         if !between || broken {
@@ -115,7 +113,11 @@ impl Session<'_> {
         if gone.leaves_doubt() || self.transaction.is_withholding() {
             work.failure = work.failure.and(Some(ReplayFailure::OutcomeUnknown));
         }
+        self.claim(&work, &mut link, &gone.loss);
+        // This releases the pool permit, which the next connection needs.
+        drop(link);
         let result = self.recover(gone, &mut work).await;
+        self.give_way().await;
         self.count_interruption(&work);
         result
     }
@@ -127,7 +129,7 @@ impl Session<'_> {
     ) -> Result<(), SessionEnd> {
         let Some(why) = self.fatal_reason() else { return self.report_outcome(gone, work).await };
         work.recording.refuse(ReplayFailure::SessionState);
-        self.replay.precedence = None;
+        self.replay.claimant = None;
         if self.transaction.is_withholding() || gone.leaves_doubt() {
             // A client that saw only the termination would assume that its COMMIT was rolled back.
             self.report_outcome(gone, work).await?;

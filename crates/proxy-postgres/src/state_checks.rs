@@ -117,10 +117,6 @@ impl StateChanges {
         self.has_run_code
     }
 
-    pub fn request_routine_check(&mut self) {
-        self.check = true;
-    }
-
     pub fn is_routine_check_due(&self) -> bool {
         self.check
     }
@@ -192,6 +188,7 @@ impl Session<'_> {
                 let mut code = std::mem::take(&mut self.changes.code);
                 let sql = if tag == b'Q' { Some(string(body)) } else { self.bound_text(body) };
                 code.add_text(sql.unwrap_or_default());
+                self.changes.check |= code.is_filling();
                 self.changes.code = code;
             }
         }
@@ -412,7 +409,8 @@ impl Session<'_> {
     /// server.
     pub(crate) fn misses_sequence(&self, error: &Fields<'_>) -> Option<ErrorResponse> {
         let is_asked = matches!(error.get(b'R'), Some(b"currval_oid" | b"lastval"));
-        (self.state.has_lost_sequences() && is_asked && error.code() == b"55000" && !self.shares()).then(|| {
+        let is_lost = self.replay.has_kept_key || self.state.has_lost_sequences() && !self.shares();
+        (is_lost && is_asked && error.code() == b"55000").then(|| {
             ErrorResponse::fatal(
                 sqlstate::ADMIN_SHUTDOWN,
                 "terminating connection because the values of currval() and lastval() were lost with the previous server",

@@ -40,7 +40,11 @@ impl Session<'_> {
         let serves = async {
             match link.role {
                 Role::Primary => {
-                    shared.coalescer.verify(&link.member, link.generation, Instant::now()).await
+                    // A replay that has lost its connection must not wait at the barrier.
+                    shared
+                        .coalescer
+                        .verify_for(true, &link.member, link.generation, Instant::now())
+                        .await
                 }
                 // The agent terminates queries that delay a promotion.
                 Role::Standby | Role::Warm => shared.table.borrow().primary.is_some(),

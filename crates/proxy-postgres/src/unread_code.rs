@@ -59,6 +59,11 @@ impl UnreadCode {
         }
     }
 
+    /// Whether the stored code should be read before the statements no longer fit.
+    pub fn is_filling(&self) -> bool {
+        self.texts.as_ref().is_some_and(|texts| texts.len() > TEXTS_MAX * 3 / 4)
+    }
+
     /// Notes the functions that a statement calls.
     pub fn add_calls(&mut self, routines: &Routines, called: &BTreeSet<String>) {
         routines.suspect_calls(called, &mut self.suspicion);
@@ -106,7 +111,6 @@ impl Session<'_> {
         if self.changes.code.routines.is_none() {
             let routines = self.pool.pool.routines();
             if routines.version.is_empty() {
-                self.changes.request_routine_check();
                 self.changes.code.texts = Some(Vec::new());
             }
             let code = &mut self.changes.code;

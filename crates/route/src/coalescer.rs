@@ -18,7 +18,8 @@ use tokio::{
 /// Capacity of the request queue. Senders wait when it is full.
 const QUEUE: usize = 256;
 
-type Key = (MemberId, Generation);
+/// The primary, and whether the connections are for replays.
+type Key = (MemberId, Generation, bool);
 
 struct Request {
     key: Key,
@@ -49,8 +50,19 @@ impl VerifyCoalescer {
 
     /// Verifies the primary for a connection that was opened no later than `made`.
     pub async fn verify(&self, member: &MemberId, generation: Generation, made: Instant) -> bool {
+        self.verify_for(false, member, generation, made).await
+    }
+
+    /// Like [`Self::verify`]. A connection for a replay does not wait at the barrier.
+    pub async fn verify_for(
+        &self,
+        is_replay: bool,
+        member: &MemberId,
+        generation: Generation,
+        made: Instant,
+    ) -> bool {
         let (answer, answered) = oneshot::channel();
-        let request = Request { key: (member.clone(), generation), made, answer };
+        let request = Request { key: (member.clone(), generation, is_replay), made, answer };
         self.requests.send(request).await.is_ok() && answered.await.unwrap_or(false)
     }
 }
@@ -112,9 +124,12 @@ impl Worker {
     fn ask(&mut self, key: Key, waiting: Vec<oneshot::Sender<bool>>) {
         let asked = Instant::now();
         let verifier = self.verifier.clone();
-        let (member, generation) = key.clone();
+        let (member, generation, is_replay) = key.clone();
         let task = self.asking.spawn(async move {
-            let answer = verifier.verify(&member, generation);
+            let answer = match is_replay {
+                true => verifier.verify_replay(&member, generation),
+                false => verifier.verify(&member, generation),
+            };
             tokio::time::timeout(VERIFY_TIMEOUT, answer).await.unwrap_or(false)
         });
         self.keys.insert(task.id(), key.clone());

@@ -38,6 +38,8 @@ pub struct RoutedConnection {
     pub host: String,
     /// The server's address; `None` if the connection is already closed.
     pub address: Option<Address>,
+    /// The connection is for a replay, and has not waited at the barrier.
+    pub is_replay: bool,
 }
 
 /// Why a client is held.
@@ -86,6 +88,7 @@ pub struct Hold<'a> {
     idle: Option<Duration>,
     /// The member that is tried first, if it is eligible.
     first: Option<MemberId>,
+    is_replay: bool,
 }
 
 impl<'a> Hold<'a> {
@@ -114,7 +117,14 @@ impl<'a> Hold<'a> {
             turn: None,
             idle: None,
             first: None,
+            is_replay: false,
         }
+    }
+
+    /// Lets the session pass the barrier if it has a [`crate::replay::Precedence`]. Before any other
+    /// use of its connection, it must call [`Port::wait_for_replays`].
+    pub fn for_replay(self, is_replay: bool) -> Self {
+        Self { is_replay, ..self }
     }
 
     /// Tries this member before the other eligible ones.
@@ -179,7 +189,11 @@ impl<'a> Hold<'a> {
                 if candidate.target.member != *member {
                     return Ok(None);
                 }
-                if port.coalescer.verify(member, candidate.generation, made).await {
+                if port
+                    .coalescer
+                    .verify_for(self.is_replay, member, candidate.generation, made)
+                    .await
+                {
                     self.held = None;
                     let leads = ticket.leads(&candidate);
                     count(&port.counters.led);
@@ -214,13 +228,16 @@ impl<'a> Hold<'a> {
             .sessions
             .enter(candidate)
             .ok_or_else(|| format!("generation {} has ended", candidate.generation))?;
-        let (turn, idle) = (&mut self.turn, self.idle);
+        let (turn, idle, is_replay) = (&mut self.turn, self.idle, self.is_replay);
         // After half of its time limit, a client logs in without a turn.
         let patience = Duration::from_millis(port.table.borrow().limits.hold_timeout_ms / 2);
         let led = async {
             let verified = async |made: Instant| {
                 if candidate.role != Role::Primary
-                    || port.coalescer.verify(member, candidate.generation, made).await
+                    || port
+                        .coalescer
+                        .verify_for(is_replay, member, candidate.generation, made)
+                        .await
                 {
                     return Ok(());
                 }
@@ -230,7 +247,8 @@ impl<'a> Hold<'a> {
                     candidate.generation
                 ))
             };
-            if waited {
+            // A client that waits at the barrier must not keep a replay from its turn.
+            if waited || !is_replay && port.replays.is_busy() {
                 // Thousands of held clients must not make the server fork for every attempt while
                 // it accepts no clients. This check is only a filter, so any result from the
                 // waiting period suffices. The verification below admits the client.
@@ -268,6 +286,7 @@ impl<'a> Hold<'a> {
                         candidate: candidate.clone(),
                         host,
                         address,
+                        is_replay,
                     })
                 }
                 Some(_) => Err(format!(

@@ -14,7 +14,8 @@ use serde::{Deserialize, Serialize};
 /// - `closed`: the database ports that the router does not reach, as a JSON array. Without a valid
 ///   token, they cause only a warning.
 pub const TABLE_PATH: &str = "/v1/route";
-/// `GET` with `generation`. Responds with [`VerifyAnswer`]: 200 if `holds`, otherwise 503.
+/// `GET` with `generation`, and `replay=true` for [`crate::Verifier::verify_replay`].
+/// Responds with [`VerifyAnswer`]: 200 if `holds`, otherwise 503.
 pub const VERIFY_PATH: &str = "/v1/route/verify";
 /// `GET` with `trace` (hexadecimal), `generation` and `age_ms` of [`crate::LostCommit`]. Responds
 /// with 200 and [`CommittedAnswer`].
@@ -24,6 +25,11 @@ pub const WAITING_PATH: &str = "/v1/route/waiting";
 /// `GET` with the fields of [`sempre_model::replay::SequenceValue`]. Responds with 200 and
 /// [`ReservedAnswer`].
 pub(crate) const RESERVED_PATH: &str = "/v1/route/reserved";
+/// `GET` with the fields of [`sempre_model::replay::Declaration`].
+pub(crate) const DECLARE_PATH: &str = "/v1/route/declare";
+/// `GET` with the fields of [`sempre_model::replay::Claim`]. Responds with 200 and
+/// [`ConfirmedAnswer`].
+pub(crate) const CONFIRMED_PATH: &str = "/v1/route/confirmed";
 /// `GET`, optionally with `user`, `database` and `replication` of [`crate::Login`]. Responds with
 /// 200 and [`AccessAnswer`].
 pub const ACCESS_PATH: &str = "/v1/route/access";
@@ -64,6 +70,13 @@ pub struct CommittedAnswer {
 pub(crate) struct ReservedAnswer {
     pub member: MemberId,
     pub reserved: bool,
+}
+
+/// Whether a replay came before all other work on a primary.
+#[derive(Deserialize)]
+pub(crate) struct ConfirmedAnswer {
+    pub member: MemberId,
+    pub confirmed: bool,
 }
 
 /// Whether a PostgreSQL backend is waiting for the synchronous standbys.

@@ -124,6 +124,7 @@ impl Router {
         if let Some(warmed) = handler.warmed() {
             verifier.warmed(warmed);
         }
+        tasks.spawn(crate::replay::ReplayOrder::declare(shared.clone()));
         tasks.spawn(apply_tables(table, shared.sessions.clone(), handler.clone()));
         let permits = Arc::new(Semaphore::new(CONNECTIONS_MAX as usize));
         let clients = Arc::default();

@@ -52,19 +52,23 @@ pub fn tune_to_server(stream: &TcpStream) {
 
 /// The round-trip time that the kernel has measured, or zero if it is unknown.
 pub(crate) fn round_trip(stream: &TcpStream) -> Duration {
+    Duration::from_micros(tcp_info(stream).tcpi_rtt.into())
+}
+
+/// The kernel's view of a connection. All fields are 0 for a local socket.
+pub(crate) fn tcp_info(socket: &impl AsRawFd) -> libc::tcp_info {
     // SAFETY: the structure has only integers, and the kernel writes at most `size` bytes to it.
-    let info = unsafe {
+    unsafe {
         let mut info: libc::tcp_info = std::mem::zeroed();
         let (value, mut size) =
             ((&raw mut info).cast(), size_of::<libc::tcp_info>() as libc::socklen_t);
         libc::getsockopt(
-            stream.as_raw_fd(),
+            socket.as_raw_fd(),
             libc::IPPROTO_TCP,
             libc::TCP_INFO,
             value,
             &raw mut size,
         );
         info
-    };
-    Duration::from_micros(info.tcpi_rtt.into())
+    }
 }

@@ -5,21 +5,17 @@
 //! best table. The table only selects a server: a client reaches a primary only after that member
 //! has confirmed its role. A stale table therefore causes delay, but never a wrong route.
 
+mod questions;
+
 use crate::{
-    ACCESS_PATH, AccessAnswer, AccessError, AccessReport, COMMITTED_PATH, COMMITTED_TIMEOUT,
-    CommittedAnswer, Login, LostCommit, TABLE_PATH, Table, TableAnswer, Target, VERIFY_PATH,
-    VERIFY_TIMEOUT, Verifier, VerifyAnswer, WAITING_PATH, WAITING_TIMEOUT, WaitingAnswer,
+    TABLE_PATH, Table, TableAnswer, Target,
     http::{Client, Pool},
     probe::{Endpoint, LANES, PathMonitor, probe},
     reachability::watch_targets,
-    rest_api::{RESERVED_PATH, ReservedAnswer},
 };
-use bytes::Bytes;
-use futures_util::{StreamExt, stream::FuturesUnordered};
 use hyper::StatusCode;
 use rustls::ClientConfig;
-use sempre_model::{Generation, MemberId, readiness::ClosedPort, replay::SequenceValue};
-use serde::de::DeserializeOwned;
+use sempre_model::{Generation, MemberId, readiness::ClosedPort};
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::{Arc, OnceLock},
@@ -38,8 +34,6 @@ const POLL_WAIT_MS: u64 = 5_000;
 const POLL_MARGIN: Duration = Duration::from_secs(1);
 /// The long-poll duration during a warm-up, so that the member learns promptly of its end.
 const POLL_WAIT_WARMING_MS: u64 = 100;
-/// The longest wait for a member's access rules.
-const ACCESS_TIMEOUT: Duration = Duration::from_secs(2);
 /// Delay after a failed poll.
 const POLL_PAUSE: Duration = Duration::from_millis(250);
 /// Minimum interval between polls of one member.
@@ -129,136 +123,6 @@ impl ClusterWatcher {
         members.into_iter().for_each(|endpoint| watch_loop.learn(endpoint));
         tokio::spawn(watch_loop.run(news, probe_responses));
         (table, Arc::new(ClusterWatcher { endpoints, pool, warmed, held }))
-    }
-
-    /// Queries a member on all its addresses concurrently, because one may be on a failed network.
-    fn ask_all(
-        &self,
-        member: &MemberId,
-        path: &str,
-        within: Duration,
-    ) -> FuturesUnordered<impl Future<Output = Option<(StatusCode, Bytes)>>> {
-        let endpoints = self.endpoints.borrow().get(member).cloned().unwrap_or_default();
-        let ask =
-            |endpoint: Endpoint| async move { self.pool.get(&endpoint, path, within).await.ok() };
-        endpoints.into_iter().map(ask).collect()
-    }
-
-    /// The first response that comes from this member. An address may now belong to another member.
-    async fn first_answer<A: DeserializeOwned>(
-        &self,
-        member: &MemberId,
-        path: &str,
-        within: Duration,
-        is_from_member: impl Fn(&A) -> bool,
-    ) -> Option<A> {
-        let mut answers = self.ask_all(member, path, within);
-        while let Some(answer) = answers.next().await {
-            let answer = answer.and_then(|(_, body)| serde_json::from_slice(&body).ok());
-            if let Some(answer) = answer.filter(&is_from_member) {
-                return Some(answer);
-            }
-        }
-        None
-    }
-}
-
-#[async_trait::async_trait]
-impl Verifier for ClusterWatcher {
-    async fn verify(&self, member: &MemberId, generation: Generation) -> bool {
-        let endpoints = self.endpoints.borrow().get(member).cloned().unwrap_or_default();
-        // Query all addresses concurrently, so that one failed network does not delay the result.
-        let mut answers: FuturesUnordered<_> = endpoints
-            .iter()
-            .map(|endpoint| ask(endpoint, &self.pool, member, generation))
-            .collect();
-        let mut refused = false;
-        while let Some(holds) = answers.next().await {
-            match holds {
-                Some(true) => return true,
-                Some(false) => refused = true,
-                // Do not wait for the other addresses, which may be on a failed network.
-                None if !refused && *self.held.borrow() == Some((member.clone(), generation)) => {
-                    return true;
-                }
-                None => {}
-            }
-        }
-        false
-    }
-
-    async fn has_committed(&self, member: &MemberId, lost: &LostCommit) -> Option<bool> {
-        let LostCommit { trace, generation, age_ms } = lost;
-        let path =
-            format!("{COMMITTED_PATH}?trace={trace:x}&generation={generation}&age_ms={age_ms}");
-        let is_from_member = |answer: &CommittedAnswer| answer.member == *member;
-        self.first_answer(member, &path, COMMITTED_TIMEOUT, is_from_member).await?.committed
-    }
-
-    async fn waits_for_standbys(&self, member: &MemberId, process: u32) -> Option<bool> {
-        let path = format!("{WAITING_PATH}?process={process}");
-        let is_from_member = |answer: &WaitingAnswer| answer.member == *member;
-        self.first_answer(member, &path, WAITING_TIMEOUT, is_from_member).await?.waiting
-    }
-
-    async fn is_reserved(&self, member: &MemberId, value: &SequenceValue) -> bool {
-        let SequenceValue { generation, database, sequence, value } = value;
-        let path = format!(
-            "{RESERVED_PATH}?generation={generation}&database={database}&sequence={sequence}&value={value}"
-        );
-        let is_from_member = |answer: &ReservedAnswer| answer.member == *member;
-        let answer = self.first_answer(member, &path, WAITING_TIMEOUT, is_from_member).await;
-        answer.is_some_and(|answer| answer.reserved)
-    }
-
-    async fn access(&self, member: &MemberId, login: Option<&Login>) -> AccessReport {
-        let path = login.map_or(ACCESS_PATH.to_owned(), |Login { user, database, replication }| {
-            let query = form_urlencoded::Serializer::new(String::new())
-                .extend_pairs([("user", user), ("database", database)])
-                .finish();
-            format!("{ACCESS_PATH}?{query}&replication={replication}")
-        });
-        let mut answers = self.ask_all(member, &path, ACCESS_TIMEOUT);
-        while let Some(answer) = answers.next().await {
-            match answer.map(|(status, body)| (status, serde_json::from_slice(&body))) {
-                Some((StatusCode::NOT_FOUND, _)) => return Ok(None),
-                Some((StatusCode::UNAUTHORIZED, _)) => return Err(AccessError::TokenRefused),
-                Some((_, Ok(AccessAnswer { member: from, access: access @ Some(_) })))
-                    if from == *member =>
-                {
-                    return Ok(access);
-                }
-                _ => {}
-            }
-        }
-        Err(AccessError::Unanswered("its agent or database did not respond".into()))
-    }
-
-    fn warmed(&self, warmed: watch::Receiver<Option<MemberId>>) {
-        // A standalone process has only one read-write router.
-        let _ = self.warmed.set(warmed);
-    }
-}
-
-/// Whether the member holds the lease. None: its agent did not answer.
-async fn ask(
-    endpoint @ (host, port): &Endpoint,
-    pool: &Pool,
-    member: &MemberId,
-    generation: Generation,
-) -> Option<bool> {
-    let path = format!("{VERIFY_PATH}?generation={generation}");
-    match pool.get(endpoint, &path, VERIFY_TIMEOUT).await {
-        Ok((StatusCode::OK, body)) => {
-            // The whole answer is compared: another member may have taken over the address.
-            let want = VerifyAnswer { member: member.clone(), generation, holds: true };
-            Some(serde_json::from_slice::<VerifyAnswer>(&body).is_ok_and(|answer| answer == want))
-        }
-        Ok(_) => Some(false),
-        Err(error) => {
-            tracing::debug!(host, port, %error, "could not verify the lease");
-            None
-        }
     }
 }
 

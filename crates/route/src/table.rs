@@ -3,7 +3,7 @@
 
 use sempre_model::{Generation, MemberId, Policy};
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, time::Duration};
 
 /// A member's database as a routing target.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -51,6 +51,17 @@ pub struct Limits {
     pub database_tls: bool,
     /// The silence after which a network path is dead, in milliseconds.
     pub path_detect_ms: u64,
+    /// The silence after which a member is unreachable, in milliseconds. 0 from a member that has no
+    /// barrier for replays.
+    #[serde(default)]
+    pub detect_ms: u64,
+}
+
+impl Limits {
+    /// The longest time for which a new primary holds other clients for the replays.
+    pub fn barrier(&self) -> Duration {
+        Duration::from_millis(self.detect_ms)
+    }
 }
 
 impl From<&Policy> for Limits {
@@ -64,6 +75,7 @@ impl From<&Policy> for Limits {
             route_tls: policy.route_tls,
             database_tls: false,
             path_detect_ms: policy.path_detect_ms,
+            detect_ms: policy.detect_ms,
         }
     }
 }

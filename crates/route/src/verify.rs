@@ -2,7 +2,10 @@
 //! about members.
 
 use crate::{AccessReport, Login};
-use sempre_model::{Generation, MemberId, replay::SequenceValue};
+use sempre_model::{
+    Generation, MemberId,
+    replay::{Claim, Declaration, SequenceValue},
+};
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 use tokio::sync::watch;
@@ -17,7 +20,22 @@ pub trait Verifier: Send + Sync {
     /// The router connects to the database first and verifies afterwards. The connection therefore
     /// leads to a process that belonged to the lease-holding primary at the time of the response.
     /// If the lease ends later, the guard kills that process and thereby the connection.
+    ///
+    /// A new primary answers when its [barrier](crate::replay::Barrier) opens.
     async fn verify(&self, member: &MemberId, generation: Generation) -> bool;
+
+    /// Like [`Verifier::verify`] for a replay, which neither waits at the barrier nor opens it.
+    async fn verify_replay(&self, member: &MemberId, generation: Generation) -> bool {
+        self.verify(member, generation).await
+    }
+
+    /// Sends a declaration to every member.
+    async fn declare(&self, _declaration: &Declaration) {}
+
+    /// Whether `member` confirms that a replay on it has come before all other work.
+    async fn confirm(&self, _member: &MemberId, _claim: &Claim) -> bool {
+        false
+    }
 
     /// Whether `member`, the current primary, has committed a MariaDB or MySQL transaction whose
     /// COMMIT was not answered. `None` if unknown.

@@ -2,10 +2,13 @@
 
 pub use crate::{poll::PATIENCE, tls};
 
-use sempre_model::{Generation, MemberId};
+use sempre_model::{
+    Generation, MemberId,
+    replay::{Claim, Declaration, SequenceValue},
+};
 use sempre_route::{
     Frontend, Limits, Listen, LostCommit, Mode, RouteStats, Router, Table, Target, Threads,
-    Verifier,
+    Verifier, replay::Barrier,
 };
 use std::{
     net::SocketAddr,
@@ -15,7 +18,7 @@ use std::{
         Arc, Mutex,
         atomic::{AtomicBool, Ordering::SeqCst},
     },
-    time::Instant,
+    time::{Duration, Instant},
 };
 use tokio::{net::TcpSocket, sync::watch};
 
@@ -30,20 +33,38 @@ pub fn target(name: &str, port: u16) -> Target {
     Target { member, hosts: vec!["127.0.0.1".into()], port, rest_port: None }
 }
 
-/// A verifier with fixed results for verification and for lost commits.
-pub struct Switch(pub AtomicBool, pub Mutex<Option<bool>>);
+/// The `detect_ms` of [`table`], which a starved machine does not miss.
+const DETECT_MS: u64 = 5_000;
+
+/// A verifier with fixed results for verification and for lost commits, and with a real barrier.
+pub struct Switch(pub AtomicBool, pub Mutex<Option<bool>>, pub Barrier);
 
 #[async_trait::async_trait]
 impl Verifier for Switch {
-    async fn verify(&self, _: &MemberId, _: Generation) -> bool {
+    async fn verify(&self, _: &MemberId, generation: Generation) -> bool {
+        if self.0.load(SeqCst) {
+            self.2.pass(generation, Duration::from_millis(DETECT_MS)).await;
+        }
         self.0.load(SeqCst)
+    }
+
+    async fn verify_replay(&self, _: &MemberId, _: Generation) -> bool {
+        self.0.load(SeqCst)
+    }
+
+    async fn declare(&self, declaration: &Declaration) {
+        self.2.declare(*declaration);
+    }
+
+    async fn confirm(&self, _: &MemberId, claim: &Claim) -> bool {
+        self.2.is_closed(claim.lost.next())
     }
 
     async fn has_committed(&self, _: &MemberId, _: &LostCommit) -> Option<bool> {
         *self.1.lock().unwrap()
     }
 
-    async fn is_reserved(&self, _: &MemberId, _: &sempre_model::replay::SequenceValue) -> bool {
+    async fn is_reserved(&self, _: &MemberId, _: &SequenceValue) -> bool {
         true
     }
 }
@@ -73,8 +94,9 @@ impl Routed {
         mode: Mode,
         table: Table,
     ) -> Self {
+        let barrier = Barrier::new(table.generation);
         let (table, seen) = watch::channel(Arc::new(table));
-        let verifier = Arc::new(Switch(AtomicBool::new(true), Mutex::new(None)));
+        let verifier = Arc::new(Switch(AtomicBool::new(true), Mutex::new(None), barrier));
         let addresses = vec!["127.0.0.1:0".parse().unwrap()];
         let listen =
             Listen { addresses, unix_socket_dir: sockets.map(Path::to_owned), ..Listen::default() };
@@ -104,7 +126,12 @@ pub fn table(generation: u64, primary: Option<Target>) -> Table {
         cut_below: Generation(generation),
         primary,
         why_no_primary: "a standby is being promoted".into(),
-        limits: Limits { hold_timeout_ms: 60_000, client_tls: true, ..Limits::default() },
+        limits: Limits {
+            hold_timeout_ms: 60_000,
+            client_tls: true,
+            detect_ms: DETECT_MS,
+            ..Limits::default()
+        },
         ..Table::default()
     }
 }

@@ -1,12 +1,16 @@
 //! Answers the questions of this member's routers: who holds the lease, and the outcome of a
 //! commit.
 
-use super::commit_status::CommitStatus;
-use crate::peer::{COMMITTED, RESERVED, VERIFY, WAITING};
+use super::{commit_status::CommitStatus, replay_gate::ReplayGate};
+use crate::peer::{COMMITTED, CONFIRM, DECLARE, RESERVED, VERIFY, VERIFY_REPLAY, WAITING};
 use async_trait::async_trait;
 use bytes::Bytes;
+use futures_util::future::join_all;
 use sempre_engine::{AgentSnapshot, Instance};
-use sempre_model::{Generation, MemberId, replay::SequenceValue};
+use sempre_model::{
+    Generation, MemberId,
+    replay::{Claim, Declaration, SequenceValue},
+};
 use sempre_net::Peers;
 use sempre_route::{
     AccessError, AccessReport, COMMITTED_TIMEOUT, Login, LostCommit, Verifier, WAITING_TIMEOUT,
@@ -27,6 +31,7 @@ pub struct PeerVerifier {
     pub agent: tokio::runtime::Handle,
     /// Lookups on this member's database.
     pub commits: CommitStatus,
+    pub gate: ReplayGate,
     pub instance: Arc<dyn Instance>,
 }
 
@@ -52,7 +57,7 @@ impl Verifier for PeerVerifier {
     async fn verify(&self, member: &MemberId, generation: Generation) -> bool {
         let snapshot = self.snapshot.borrow().clone();
         if *member == snapshot.me {
-            return snapshot.serves(generation);
+            return self.gate.admits(generation).await;
         }
         let answer = self.ask(member, VERIFY, &generation, VERIFY_WITHIN).await;
         // The agent may be in a planned stop. No other member can be the primary then.
@@ -62,6 +67,35 @@ impl Verifier for PeerVerifier {
             record.generation == generation && record.promotion_barrier().is_some()
                 || snapshot.sees_elected(member, generation)
         })
+    }
+
+    async fn verify_replay(&self, member: &MemberId, generation: Generation) -> bool {
+        if *member == self.snapshot.borrow().me {
+            return self.gate.serves(generation);
+        }
+        match self.ask(member, VERIFY_REPLAY, &generation, VERIFY_WITHIN).await {
+            Some(serves) => serves,
+            // The session needs its server even if that cannot confirm a replay.
+            None => self.verify(member, generation).await,
+        }
+    }
+
+    async fn declare(&self, declaration: &Declaration) {
+        self.gate.declare(*declaration);
+        let snapshot = self.snapshot.borrow().clone();
+        let others = snapshot.record.data_members().filter(|member| member.name != snapshot.me);
+        let calls: Vec<_> = others
+            .map(|member| self.ask::<_, ()>(&member.name, DECLARE, declaration, VERIFY_WITHIN))
+            .collect();
+        join_all(calls).await;
+    }
+
+    async fn confirm(&self, member: &MemberId, claim: &Claim) -> bool {
+        if *member != self.snapshot.borrow().me {
+            return self.ask(member, CONFIRM, claim, COMMITTED_TIMEOUT).await.unwrap_or(false);
+        }
+        let (gate, claim) = (self.gate.clone(), *claim);
+        self.agent.spawn(async move { gate.confirms(&claim).await }).await.unwrap_or(false)
     }
 
     async fn access(&self, member: &MemberId, login: Option<&Login>) -> AccessReport {

@@ -7,10 +7,10 @@ use crate::{
     event::Event,
     identity::{Admission, IDENTIFY, INQUIRE, RUN},
     peer::{
-        ANNOUNCE, COMMITTED, FEATURE_LEVEL, JoinAnswer, JoinRequest, RAFT, REENTER, RENEW,
-        ReenterAnswer, RenewRequest, SITE_BACKUP_KEY, SITE_DESCRIBE, SITE_FORCED_SWITCHOVER,
-        SITE_PAIR, SITE_REMOVED, SITE_SWITCHOVER, UNREPLICATED, VERIFY, WAITING,
-        certificate::certificate_addresses,
+        ANNOUNCE, COMMITTED, CONFIRM, DECLARE, FEATURE_LEVEL, JoinAnswer, JoinRequest, RAFT,
+        REENTER, RENEW, ReenterAnswer, RenewRequest, SITE_BACKUP_KEY, SITE_DESCRIBE,
+        SITE_FORCED_SWITCHOVER, SITE_PAIR, SITE_REMOVED, SITE_SWITCHOVER, UNREPLICATED, VERIFY,
+        VERIFY_REPLAY, WAITING, certificate::certificate_addresses,
     },
     state::{
         heartbeat::{Answer, HEARTBEAT, Heartbeat},
@@ -129,7 +129,13 @@ impl Handler for PeerHandler {
                 Err(RpcError::Refused("members of the other site may not call this method".into()))
             }
             (HEARTBEAT, Caller::Member(from)) => self.heartbeat(from, read(&body)?).await,
-            (VERIFY, _) => write(&self.verify(read(&body)?)),
+            (VERIFY, _) => write(&self.verify(read(&body)?).await),
+            (VERIFY_REPLAY, _) => write(&self.service()?.gate.serves(read(&body)?)),
+            (DECLARE, _) => {
+                self.service()?.gate.declare(read(&body)?);
+                write(&())
+            }
+            (CONFIRM, _) => write(&self.service()?.gate.confirms(&read(&body)?).await),
             (RENEW, Caller::Member(name)) => {
                 let RenewRequest { request } = read(&body)?;
                 let record = consensus.record().borrow().clone();
@@ -223,8 +229,9 @@ impl PeerHandler {
     }
 
     /// Whether this member is the primary of `generation`, holds the lease and accepts clients.
-    fn verify(&self, generation: Generation) -> bool {
-        self.service().is_ok_and(|service| service.snapshot.borrow().serves(generation))
+    async fn verify(&self, generation: Generation) -> bool {
+        let Ok(service) = self.service() else { return false };
+        service.gate.admits(generation).await
     }
 
     async fn join(&self, consensus: &dyn Consensus, join: JoinRequest) -> Result<Bytes, RpcError> {

@@ -279,11 +279,24 @@ routes! {
         .query("router", "integer", "The random ID of a router that has applied table `after`.")
         .query("closed", "string", "The database ports that the router does not reach, as JSON.")
         .object(200, "The routing table.");
-    /// Checks that this member is currently the serving primary of a generation.
+    /// Checks that this member is currently the serving primary of a generation. A new primary
+    /// responds after the declared replays.
     get "/v1/route/verify" => Public, v1::verify_route, lookup()
         .required("generation", "integer", "The generation to check.")
+        .query("replay", "boolean", "The connection is for a replay, which does not wait.")
         .json::<PrimaryCheck>(200, "This member is the serving primary.")
         .json::<PrimaryCheck>(503, "This member is not the serving primary.");
+    /// Takes a router's notice that it has transactions to replay, or that it has finished.
+    get "/v1/route/declare" => Public, v1::declare, lookup()
+        .required("router", "integer", "A random number that identifies the router.")
+        .required("serial", "integer", "A number that increases with each notice.")
+        .query("lost", "integer", "The generation of the lost primary. Absent after the replays.")
+        .object(200, "The notice was taken.");
+    /// Reports whether a replay that has just ended came before all other work on this primary.
+    get "/v1/route/confirmed" => Public, v1::confirmed, lookup()
+        .required("lost", "integer", "The generation of the lost primary.")
+        .query("transaction", "integer", "The ID of the PostgreSQL transaction on that primary.")
+        .json::<ConfirmedReplay>(200, "The answer.");
     /// Looks up, on the current primary, a MariaDB or MySQL transaction whose COMMIT got no
     /// response.
     get "/v1/route/committed" => Public, v1::committed, lookup()

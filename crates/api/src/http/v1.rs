@@ -6,14 +6,20 @@ use crate::{
     action::{Action, ConfigChange, Done},
     apply_policy_changes,
     codes::{self, ActionError},
-    responses::{CommitStatus, Config, Events, History, PrimaryCheck, ReservedValue, SyncWait},
+    responses::{
+        CommitStatus, Config, ConfirmedReplay, Events, History, PrimaryCheck, ReservedValue,
+        SyncWait,
+    },
     status as views,
     support::MemberFiles,
 };
 use axum::body::Body;
 use http::{HeaderMap, Uri};
 use response::{Handled, Query, Response, bad_parameter, overloaded};
-use sempre_model::{Generation, replay::SequenceValue};
+use sempre_model::{
+    Generation,
+    replay::{Claim, Declaration, SequenceValue},
+};
 use std::time::Duration;
 
 /// How often a long poll checks for new events.
@@ -231,7 +237,10 @@ pub(crate) async fn verify_route(shared: Context, uri: Uri) -> Handled {
         return Err(bad_parameter("generation", "a non-negative integer").into());
     }
     let generation = query.number("generation", 0)?;
-    let holds = shared.backend.verify_route(generation);
+    let holds = match query.get("replay") {
+        Some("true") => shared.backend.verify_route(generation),
+        _ => shared.backend.admits_client(generation).await,
+    };
     // The response names the member, because an address may have moved to another member.
     let member = shared.backend.snapshot().me;
     let check = PrimaryCheck { member, generation, holds };
@@ -259,12 +268,38 @@ pub(crate) async fn waiting(shared: Context, uri: Uri) -> Handled {
     Ok(response::json(200, &SyncWait { member: shared.backend.snapshot().me, waiting }))
 }
 
+fn integer<T: std::str::FromStr>(query: &Query, key: &str) -> Result<T, ActionError> {
+    let number = query.get(key).and_then(|text| text.parse().ok());
+    number.ok_or_else(|| bad_parameter(key, "an integer"))
+}
+
+fn optional_integer(query: &Query, key: &str) -> Result<Option<u64>, ActionError> {
+    query.get(key).map(|_| integer(query, key)).transpose()
+}
+
+/// Takes a router's notice that it has transactions to replay, or has finished.
+pub(crate) async fn declare(shared: Context, uri: Uri) -> Handled {
+    let query = Query::of(&uri);
+    shared.backend.declare_replays(Declaration {
+        router: integer(&query, "router")?,
+        serial: integer(&query, "serial")?,
+        lost: optional_integer(&query, "lost")?.map(Generation),
+    });
+    Ok(response::json(200, &serde_json::json!({})))
+}
+
+/// Reports whether a replay came before all other work on this primary.
+pub(crate) async fn confirmed(shared: Context, uri: Uri) -> Handled {
+    let query = Query::of(&uri);
+    let lost = Generation(integer(&query, "lost")?);
+    let claim = Claim { lost, transaction: optional_integer(&query, "transaction")? };
+    let _permit = poll_permit(&shared)?;
+    let confirmed = shared.backend.confirms_replay(&claim).await;
+    Ok(response::json(200, &ConfirmedReplay { member: shared.backend.snapshot().me, confirmed }))
+}
+
 /// Reports whether a replayed transaction may keep a value of a sequence.
 pub(crate) async fn reserved(shared: Context, uri: Uri) -> Handled {
-    fn integer<T: std::str::FromStr>(query: &Query, key: &str) -> Result<T, ActionError> {
-        let number = query.get(key).and_then(|text| text.parse().ok());
-        number.ok_or_else(|| bad_parameter(key, "an integer"))
-    }
     let query = Query::of(&uri);
     let reserved = shared.backend.is_reserved(&SequenceValue {
         generation: Generation(integer(&query, "generation")?),

@@ -31,6 +31,11 @@ impl Set {
         counts.fold(0, u64::saturating_add)
     }
 
+    /// The number of marker transactions.
+    pub(crate) fn markers(&self) -> u64 {
+        self.0.get(MARKER_UUID).into_iter().flatten().map(|(first, last)| last - first + 1).sum()
+    }
+
     /// Adds a transaction. `server` is a UUID in lower case, with `:TAG` if the GTID has a tag.
     pub fn insert(&mut self, server: &str, number: u64) {
         match self.0.get_mut(server).and_then(|intervals| intervals.last_mut()) {

@@ -77,6 +77,8 @@ impl Repairs {
 pub struct Shared {
     /// The repairs made through any session of the instance.
     pub repairs: Repairs,
+    /// The marker transactions of MariaDB.
+    pub markers: crate::replication::markers::Markers,
     reserve: Arc<tokio::sync::Mutex<Option<Session>>>,
     /// The stored password of the agent's account after a repair, until the audit has taken it.
     repaired_password: Arc<Mutex<Option<String>>>,

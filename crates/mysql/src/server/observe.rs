@@ -321,7 +321,13 @@ impl Watch {
     /// Writes a marker transaction in the background. It waits for standbys like any commit.
     fn spawn_marker(&self, timeline: Timeline) -> JoinHandle<Result<()>> {
         let (instance, password) = (self.instance.clone(), self.password.clone());
-        tokio::spawn(async move { instance.session(&password).await?.write_marker(timeline).await })
+        tokio::spawn(async move {
+            let write = async { instance.session(&password).await?.write_marker(timeline).await };
+            match instance.flavour() {
+                Flavour::Mariadb => instance.shared.markers.count(write).await,
+                Flavour::Mysql => write.await,
+            }
+        })
     }
 
     async fn downstreams(&mut self) -> Result<BTreeMap<MemberId, Downstream>> {

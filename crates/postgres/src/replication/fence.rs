@@ -86,7 +86,7 @@ impl Session {
         instance.scan(control, true, from).await
     }
 
-    fn own_instance(&self) -> Result<&Instance> {
+    pub(crate) fn own_instance(&self) -> Result<&Instance> {
         self.instance.as_ref().ok_or_else(|| {
             Error::format("the session", "it is connected to another member's server")
         })

@@ -5,12 +5,11 @@
 
 use crate::replication::{
     page_header::{LONG_HEADER, WalPageHeader, overwrite_flag},
-    wal::{RECORD_CRC_AT, RECORD_HEADER},
+    wal::{RECORD_CRC_AT, RECORD_HEADER, RMGR_TRANSACTION},
 };
 use sempre_model::ids::Lsn;
 use std::{os::unix::ffi::OsStrExt, path::PathBuf};
 
-const RMGR_TRANSACTION: u8 = 1;
 const RMGR_TABLESPACE: u8 = 5;
 /// COMMIT, ABORT, COMMIT PREPARED and ABORT PREPARED.
 const TRANSACTION_ENDS: [u8; 4] = [0x00, 0x20, 0x30, 0x40];

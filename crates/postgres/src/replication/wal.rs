@@ -28,6 +28,12 @@ const RECORD_MAX: u64 = 1 << 30;
 /// The resource manager and type of the record that switches to a new segment.
 const RMGR_XLOG: u8 = 0;
 const XLOG_SWITCH: u8 = 0x40;
+/// The resource manager of transactions, and its types ABORT, COMMIT and COMMIT PREPARED.
+pub(crate) const RMGR_TRANSACTION: u8 = 1;
+const ABORT: u8 = 0x20;
+const COMMITS: [u8; 2] = [0x00, 0x30];
+/// The most records that are searched for an abort. A shutdown writes few after it.
+const SEARCHED_MAX: usize = 50_000;
 
 /// The file name of a WAL segment.
 pub(crate) fn segment_name(timeline: Timeline, segment: u64, segment_bytes: u64) -> String {
@@ -49,8 +55,8 @@ pub(crate) struct WalReader {
 }
 
 enum Next {
-    /// A complete record.
-    Record { start: u64, end: u64 },
+    /// A complete record, and the start of the previous one.
+    Record { start: u64, end: u64, back: u64, header: [u8; RECORD_HEADER] },
     /// An aborted record; reading continues at this page.
     Abandoned { page: u64 },
     /// The end of valid WAL.
@@ -72,6 +78,23 @@ impl WalReader {
         }
     }
 
+    /// Whether no commit lies between the abort of this transaction and the record at `end`.
+    pub(crate) fn is_aborted_last(&mut self, end: Lsn, transaction: u32) -> bool {
+        let mut at = end.0;
+        for _ in 0..SEARCHED_MAX {
+            let Next::Record { back, header, .. } = self.next(at, None) else { break };
+            let kind = (header[17] == RMGR_TRANSACTION).then_some(header[16] & 0x70);
+            if kind.is_some_and(|kind| COMMITS.contains(&kind)) {
+                break;
+            }
+            if kind == Some(ABORT) && header[4..8] == transaction.to_le_bytes() {
+                return true;
+            }
+            at = back;
+        }
+        false
+    }
+
     /// Scans from the record at `start`. Returns the timeline and the end of the last record.
     pub(crate) fn end_from(&mut self, start: Lsn) -> (Timeline, Lsn) {
         let mut at = start.0;
@@ -79,7 +102,7 @@ impl WalReader {
         let mut previous = None;
         loop {
             match self.next(at, previous) {
-                Next::Record { start, end: next } => {
+                Next::Record { start, end: next, .. } => {
                     end = (self.timeline_of(start), Lsn(next));
                     previous = Some(start);
                     at = next;
@@ -207,7 +230,7 @@ impl WalReader {
         if header[17] == RMGR_XLOG && header[16] & 0xF0 == XLOG_SWITCH {
             end = end.next_multiple_of(self.segment_bytes);
         }
-        Next::Record { start, end }
+        Next::Record { start, end, back, header }
     }
 }
 

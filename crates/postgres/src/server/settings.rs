@@ -237,6 +237,8 @@ impl Settings {
         }
         // An earlier release wrote this line, and the same applies to its removal.
         line("logging_collector", "off");
+        // A router of 0.4.0 takes this value for `off`. Its replays would not be exact.
+        line("sempre.replay", "exact");
         let newer: &[_] = if instance.installation.major >= 17 { &DEFAULTS_17 } else { &[] };
         for (name, value) in DEFAULTS.iter().chain(newer) {
             line(name, value);

@@ -10,6 +10,7 @@ mod fencing;
 mod initializing;
 mod inspecting;
 mod logical;
+mod open_transactions;
 mod rejoining;
 mod sequences;
 mod timelines;

@@ -46,6 +46,15 @@ impl State {
         !is_plain(&self.transaction) || !is_plain(&beginning.characteristics)
     }
 
+    /// Whether the transaction with this beginning may lock all rows that it reads.
+    pub fn may_be_serializable(&self, beginning: &Beginning) -> bool {
+        let levels = ["tx_isolation", "transaction_isolation"].map(|name| self.variables.get(name));
+        let own = [&self.transaction[..], &beginning.characteristics[..]];
+        let name = b"SERIALIZABLE";
+        let mut texts = levels.into_iter().flatten().chain(own);
+        texts.any(|text| text.windows(name.len()).any(|word| word.eq_ignore_ascii_case(name)))
+    }
+
     /// A copy of the variables, unless they have changed since they were read.
     pub fn settings(&self) -> Option<Box<Settings>> {
         let copy = || Box::new(Settings(self.variables.clone(), self.user_variables.clone()));

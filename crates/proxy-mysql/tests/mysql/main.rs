@@ -1,6 +1,7 @@
 //! Tests of the MySQL proxy with real MariaDB and MySQL servers and clients.
 
 mod addresses;
+mod autocommit;
 mod corpus;
 mod deferred_begin;
 mod differential;

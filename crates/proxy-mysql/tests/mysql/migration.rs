@@ -87,10 +87,10 @@ async fn crash_preserves_or_reports_state_from_stored_code() {
 /// Stored code whose effects the server does not report, and code that has none.
 const UNREPORTED: &str = "
     use d;
-    create function locks() returns int return get_lock(uuid(), 0);
-    create view locking as select locks() l;
+    create function grab() returns int return get_lock(concat(uuid()), 0);
+    create view locking as select grab() l;
     create table guarded (v int); create table doubled (v int);
-    create trigger guard before insert on guarded for each row set new.v = locks();
+    create trigger guard before insert on guarded for each row set new.v = grab();
     create trigger twice before insert on doubled for each row set new.v = new.v * 2;
     create function newest() returns int return last_insert_id();
     set sql_mode = oracle;

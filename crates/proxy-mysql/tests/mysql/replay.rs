@@ -1,7 +1,8 @@
-//! Transaction replay, and writes outside a transaction. The servers are independent and start
-//! with the same data, like a primary and a standby that has received no uncommitted change.
+//! Transaction replay. The servers are independent and start with the same data, like a primary and
+//! a standby that has received no uncommitted change.
 
 use crate::{
+    autocommit::compare,
     common::{Routed, fail_over_to},
     mysql_server::two,
     plain::Plain,
@@ -12,12 +13,9 @@ use sempre_model::replay::ReplayFailure::{self, *};
 use sempre_proxy_mysql::MySqlSettings;
 use sempre_test_support::mysql::Server;
 use sempre_wire::my::command;
-use std::{
-    sync::Arc,
-    time::{Duration, Instant},
-};
+use std::time::{Duration, Instant};
 
-const SCHEMA: &str = "set global log_bin_trust_function_creators = 1; use app;
+pub const SCHEMA: &str = "set global log_bin_trust_function_creators = 1; use app;
     create user owner@'%'; grant all on app.* to owner@'%';
     create user dml@'%'; grant select, insert, update, delete on app.* to dml@'%';
     create user never@'%'; grant all on app.* to never@'%';
@@ -32,7 +30,7 @@ const SCHEMA: &str = "set global log_bin_trust_function_creators = 1; use app;
     create view plain_view as select v from r;
     create procedure counts() set @x = row_count();
     delimiter //
-    create function writes() returns int begin insert into r (v) values (99); return 1; end//
+    create definer = owner@'%' function writes() returns int begin insert into r (v) values (99); return 1; end//
     delimiter ;
     create view writing as select writes() w;
 ";
@@ -40,7 +38,7 @@ const SCHEMA: &str = "set global log_bin_trust_function_creators = 1; use app;
 const SLOW: &str = "sleep(if(@@report_host = 'old', 60, 0))";
 
 /// An account, the statements of its transaction, and the outcome.
-const CASES: [(&str, &str, Result<(), ReplayFailure>); 14] = [
+const CASES: [(&str, &str, Result<(), ReplayFailure>); 18] = [
     ("owner", "begin | insert into r (v) values (1), (1) | select last_insert_id()", Ok(())),
     ("owner", "set autocommit = 0 | savepoint a | insert into r (v) values (1)", Ok(())),
     (
@@ -60,12 +58,20 @@ const CASES: [(&str, &str, Result<(), ReplayFailure>); 14] = [
     ("owner", "begin | insert into fired values (2)", Err(Excluded)),
     ("owner", "begin | insert into old_style values (2)", Err(Excluded)),
     ("owner", "begin | select w from writing", Err(Excluded)),
+    ("owner", "begin | insert into u select max(id) + 900 from r", Err(DependentWrite)),
+    ("owner", "begin | update plain_view set v = 0 where v = 9", Err(DependentWrite)),
+    (
+        "owner",
+        "begin | select count(*) into @n from r | delete from u where id = @n",
+        Err(DependentWrite),
+    ),
+    ("owner", "begin | select @@innodb_lock_wait_timeout | delete from u where id = 0", Ok(())),
     ("dml", "begin | select v from plain_view", Err(Excluded)),
     ("never", "begin | insert into r (v) values (2)", Err(Disabled)),
     ("owner", "set @sempre_replay = 0 | begin | insert into r (v) values (2)", Err(Disabled)),
 ];
 
-async fn servers() -> [MariaDb; 2] {
+pub async fn servers() -> [MariaDb; 2] {
     let servers = MariaDb::own(["old", "new"]).await;
     for server in &servers {
         server.administer(SCHEMA);
@@ -73,7 +79,7 @@ async fn servers() -> [MariaDb; 2] {
     servers
 }
 
-async fn session(routed: &Routed, user: &str) -> Plain {
+pub async fn session(routed: &Routed, user: &str) -> Plain {
     let mut session = Plain::connect(routed.address, user).await;
     session.run("use app").await;
     session
@@ -149,63 +155,11 @@ async fn id_is_kept_in_a_group_only_if_no_other_member_accepts_writes() {
     }
 }
 
-/// The client cannot tell that the router commits its statements.
-async fn compare(routed: Routed, reference: &Server) {
-    let mut session = session(&routed, "owner").await;
-    let mut direct = Plain::connect(reference.address(), "owner").await;
-    direct.run("use app").await;
-    for client in [&mut session, &mut direct] {
-        client.command(command::PREPARE, b"set @x = row_count()").await;
-    }
-    for write in [
-        "insert into r (v) values (1), (2)",
-        "update r set v = v + 1 where id = 1",
-        "insert into r (id) values (1)",
-        "insert into r (d) values (1.25), (1.35)",
-        "insert into r (id, d) values (1, 1.25)",
-        "insert ignore into r (v, d) values ('x', 1.25)",
-        "delete from r where id = 0 limit 1",
-    ] {
-        for read in ["select row_count()", "show warnings"] {
-            assert_eq!(session.query(write).await, direct.query(write).await, "{write}");
-            assert_eq!(session.query(read).await, direct.query(read).await, "{write}; {read}");
-        }
-        for read in [
-            "set @x = concat(row_count(), @@warning_count, @@session.error_count)",
-            "show warnings | set @x = row_count()",
-            "show errors | get diagnostics @x = number",
-            "get diagnostics @y = number | get diagnostics condition @y @x = message_text",
-            "get diagnostics condition 1 @x = returned_sqlstate",
-            "call counts()",
-            "prepared",
-        ] {
-            let mut values = Vec::new();
-            for client in [&mut session, &mut direct] {
-                client.query(write).await;
-                for statement in read.split(" | ") {
-                    match statement {
-                        "prepared" => client.execute(client.statement).await,
-                        _ => client.query(statement).await,
-                    };
-                }
-                values.push(client.value("@x").await);
-            }
-            assert_eq!(values[0], values[1], "{write}; {read}");
-        }
-    }
-}
-
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn transaction_is_replayed_only_if_nothing_can_differ() {
     let [old, new] = servers().await;
     check(|| routed(&old), &old, &new, Ok(())).await;
     check_issued_id(routed(&old), &old, &new).await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn write_outside_a_transaction_looks_like_a_direct_one() {
-    let [server, reference] = servers().await;
-    compare(routed(&server), &reference).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -247,7 +201,7 @@ async fn blocked_replay_precedes_other_work_and_ends_with_its_limit_or_another_f
     }
     let mut holder = Plain::connect(new.address(), "owner").await;
     holder.run("begin; select v from app.r for update").await;
-    for why in [Timeout, LostAgain] {
+    for why in [NotConfirmed, LostAgain] {
         let routed = routed(&old);
         let mut other = session(&routed, "owner").await;
         let mut session = session(&routed, "owner").await;
@@ -255,10 +209,10 @@ async fn blocked_replay_precedes_other_work_and_ends_with_its_limit_or_another_f
         session.run("update r set v = 1").await;
         fail_over_to(&routed, new.target());
         new.until_running("update r set v = 1").await;
-        if why == Timeout {
+        if why == NotConfirmed {
             let start = Instant::now();
             other.run("do 1").await;
-            assert!(start.elapsed() >= Duration::from_millis(500));
+            assert!(start.elapsed() >= routed.table.borrow().limits.barrier());
         } else {
             fail_over_to(&routed, old.target());
         }
@@ -530,47 +484,6 @@ async fn ids_of_a_replayed_transaction_keep_their_order() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn restored_row_count_keeps_found_rows() {
-    let [server] = MariaDb::own(["old"]).await;
-    server.administer(SCHEMA);
-    server.administer("create function app.same() returns int deterministic return 7");
-    let routed = routed(&server);
-    let mut session = session(&routed, "owner").await;
-    for found in [1, 9, 2000] {
-        for (other, value) in [("row_count()", 2), ("same()", 7)] {
-            session
-                .run(&format!("select sql_calc_found_rows 1 from seq_1_to_{found} limit 1"))
-                .await;
-            session.run("insert into r (v) values (1), (2)").await;
-            let both = session.value(&format!("found_rows(), ' ', {other}")).await;
-            assert_eq!(both, format!("{found} {value}"));
-        }
-    }
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn write_runs_unchanged_if_it_names_in_transaction_or_resolution_is_off() {
-    let [server] = MariaDb::own(["old"]).await;
-    server.administer(SCHEMA);
-    server.administer("create function app.inside() returns int return @@in_transaction");
-    let mut direct = Plain::connect(server.address(), "owner").await;
-    for (writes_directly, value, expected) in
-        [(false, "inside()", "1"), (false, "@@in_transaction", "0"), (true, "inside()", "0")]
-    {
-        let settings = MySqlSettings {
-            accounts: Some(Arc::new(accounts(&server))),
-            writes_directly,
-            ..MySqlSettings::default()
-        };
-        let routed = routed_with(settings, server.target());
-        let mut session = session(&routed, "owner").await;
-        session.run(&format!("insert into old_style values ({value})")).await;
-        assert_eq!(direct.value("(select v from app.old_style)").await, expected, "{value}");
-        direct.run("delete from app.old_style").await;
-    }
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn transaction_that_ends_the_previous_one_is_replayed_alone() {
     let [old, new] = servers().await;
     let cases = [
@@ -598,4 +511,75 @@ async fn transaction_that_ends_the_previous_one_is_replayed_alone() {
     let mut direct = new.direct().await;
     assert_eq!(one(&mut direct, "select group_concat(id order by id) from r").await, "1,2,3,4");
     assert_eq!(one(&mut direct, "select count(*) from u").await, "0");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn only_a_transaction_without_locks_is_replayed_after_another_client() {
+    let [old, new] = servers().await;
+    let serializable = "set transaction isolation level serializable | begin | select v from r";
+    for (statements, expected) in [
+        ("begin | insert into r (v) values (1)", Err(NotConfirmed)),
+        ("begin | select v from r for update", Err(NotConfirmed)),
+        (serializable, Err(NotConfirmed)),
+        ("begin | select v from r", Ok(())),
+    ] {
+        let routed = routed(&old);
+        let mut session = session(&routed, "owner").await;
+        for statement in statements.split(" | ") {
+            session.run(statement).await;
+        }
+        // The client of another router has passed.
+        routed.verifier.2.pass(sempre_model::Generation(2), Duration::ZERO).await;
+        fail_over_to(&routed, new.target());
+        assert_eq!(session.query("commit").await.starts_with("ERROR 1213"), expected.is_err());
+        assert_eq!(routed.router.replays(expected), 1, "{statements}");
+    }
+    assert_eq!(one(&mut new.direct().await, "select count(*) from r").await, "0");
+}
+
+/// The router takes the end of the connection for a part of the switchover.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn transaction_whose_server_has_outlived_it_is_not_replayed() {
+    let [old, new] = servers().await;
+    let routed = routed(&old);
+    let mut session = session(&routed, "owner").await;
+    session.run("begin").await;
+    session.run("insert into r (v) values (1)").await;
+    routed.change(|table| (table.primary, table.draining) = (None, true));
+    old.administer(&format!("kill {}", session.id));
+    crate::common::until("the connection is lost", || routed.stats().server_gone == 1).await;
+    routed.change(|table| {
+        table.generation = table.generation.next();
+        table.cut_below = table.generation;
+        (table.primary, table.draining) = (Some(new.target()), false);
+    });
+    assert!(session.query("commit").await.starts_with("ERROR 1213"));
+    assert_eq!(routed.router.replays(Err(LocksLost)), 1);
+}
+
+/// Each block of the file has a name, a schema, and the statements of one transaction.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn transactions_of_frameworks_cross_a_failover() {
+    let [old, new] = servers().await;
+    for block in include_str!("frameworks.txt").split("\n\n") {
+        let mut lines = block.lines();
+        let (name, schema) = (lines.next().unwrap(), &lines.next().unwrap()["schema: ".len()..]);
+        let schema = format!("use app; drop table if exists posts; {schema}");
+        old.administer(&format!("{schema}; alter table posts auto_increment = 100"));
+        new.administer(&schema);
+        let routed = routed(&old);
+        let mut session = session(&routed, "owner").await;
+        for (protocol, sql) in lines.map(|line| line.split_once(": ").unwrap()) {
+            if protocol == "simple" {
+                session.run(sql).await;
+            } else {
+                session.command(command::PREPARE, sql.as_bytes()).await;
+                assert!(!session.execute(session.statement).await.contains("ERROR "), "{sql}");
+            }
+        }
+        fail_over_to(&routed, new.target());
+        assert!(!session.query("commit").await.starts_with("ERROR"), "{name}");
+        let first = "select id from posts where title = 'second'";
+        assert_eq!(one(&mut new.direct().await, first).await, "100", "{name}");
+    }
 }

@@ -239,7 +239,9 @@ async fn reconnect(
         }
     }
     let is_primary = led.candidate.role == Role::Primary;
-    if is_primary && !shared.coalescer.verify(&target.member, generation, Instant::now()).await {
+    let verified =
+        shared.coalescer.verify_for(led.is_replay, &target.member, generation, Instant::now());
+    if is_primary && !verified.await {
         return Err(format!("{} does not confirm that it is the primary", target.member));
     }
     Ok(led)

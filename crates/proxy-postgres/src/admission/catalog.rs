@@ -11,7 +11,7 @@ const NAME: &[u8] = b"sempre_replay_check";
 /// query or make it slow. Its plan should consist of index lookups.
 const SETUP: &str = "with session as materialized (select \
         coalesce(pg_catalog.lower(pg_catalog.current_setting('sempre.replay', true)), '') \
-            in ('', 'on', 'true', 'yes', '1') is_on, \
+            in ('', 'exact', 'on', 'true', 'yes', '1') is_on, \
         pg_catalog.concat(pg_catalog.current_setting('standard_conforming_strings'), \
             pg_catalog.pg_client_encoding(), pg_catalog.getdatabaseencoding()) \
             in ('onUTF8UTF8', 'onUTF8SQL_ASCII', 'onSQL_ASCIISQL_ASCII') is_standard, \

@@ -43,6 +43,7 @@ const READ_ONLY: &str = "select * from names, triggered, parent where random() <
     select hidden()
     select 1 % 1
     select 1 ^ 1
+    select lastval()
     select 1 from other.nothing";
 
 const REPLAYABLE: &str = r#"insert into users (name) values ($1) returning id
@@ -55,7 +56,7 @@ const REPLAYABLE: &str = r#"insert into users (name) values ($1) returning id
     select nextval('audit_id_seq')"#;
 
 const REFUSED: &str = "select pg_advisory_xact_lock(1)
-    select lastval()
+    select lastval() + 1
     select setval('audit_id_seq', 1)
     select lo_create(0)
     select native()
@@ -89,15 +90,16 @@ async fn admission_follows_the_catalog_and_leaves_no_trace() {
     let mut stream = connect(&server, "app").await;
     let mut session = Exchange::new(&mut stream, Side::Backend, Vec::new());
     for (texts, want) in
-        [(READ_ONLY, Admission::ReadOnly), (REPLAYABLE, Admission::Replayable), (REFUSED, EXCLUDED)]
+        [(READ_ONLY, Ok(false)), (REPLAYABLE, Ok(true)), (REFUSED, Err(ReplayFailure::Excluded))]
     {
         // The second answer is the shared one.
         for text in texts.lines().flat_map(|text| [text, text]).collect::<Vec<_>>() {
-            assert_eq!(admit(&mut session, &[text.as_bytes()], &[]).await.unwrap(), want, "{text}");
+            let admission = admit(&mut session, &[text.as_bytes()], &[]).await.unwrap();
+            assert_eq!(admission.map(|reach| reach.writes), want, "{text}");
         }
     }
     let domain: u32 = run(&mut session, "select 'guarded'::regtype::oid").await.parse().unwrap();
-    for (oid, want) in [(23, Admission::ReadOnly), (domain, EXCLUDED)] {
+    for (oid, want) in [(23, Ok(Reach::default())), (domain, EXCLUDED)] {
         assert_eq!(admit(&mut session, &["select $1".as_bytes()], &[oid]).await.unwrap(), want);
     }
     let state = "select count(*), current_setting('search_path') from pg_prepared_statements";
@@ -113,8 +115,8 @@ async fn settings_of_the_role_and_the_session_refuse_a_replay() {
     let mut stream = connect(&server, "app").await;
     let mut session = Exchange::new(&mut stream, Side::Backend, Vec::new());
     for (change, want) in [
-        ("select", Admission::Refused(ReplayFailure::Disabled)),
-        ("set sempre.replay = on", Admission::ReadOnly),
+        ("select", Err(ReplayFailure::Disabled)),
+        ("set sempre.replay = on", Ok(Reach::default())),
         ("set standard_conforming_strings = off", EXCLUDED),
     ] {
         run(&mut session, change).await;

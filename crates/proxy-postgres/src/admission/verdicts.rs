@@ -3,8 +3,7 @@
 //! The catalog query is expensive on a new backend, and the sessions of an application use the same
 //! few tables. One session at a time asks, and the others use its answer if it covers their names.
 
-use super::Admission;
-use sempre_model::replay::ReplayFailure;
+use super::{Admission, Reach};
 use sempre_route::lock;
 use sempre_wire::pg::state::References;
 use std::{
@@ -24,9 +23,12 @@ static SCOPES: Mutex<BTreeMap<String, (Instant, Shared)>> = Mutex::new(BTreeMap:
 /// What is known of the names in one scope.
 #[derive(Default)]
 pub(super) struct Verdicts {
+    /// Names whose objects neither write nor read other rows.
     read_only: References,
-    replayable: References,
-    refused: Vec<(References, ReplayFailure)>,
+    /// Names whose objects may write, but only with the values that they are given.
+    plain: References,
+    /// The other verdicts, each for one set of names.
+    others: Vec<(References, Admission)>,
 }
 
 impl Verdicts {
@@ -38,27 +40,21 @@ impl Verdicts {
     }
 
     pub fn get(&self, asked: &References) -> Option<Admission> {
-        let (known, admission) = match asked.writes {
-            true => (&self.replayable, Admission::Replayable),
-            false => (&self.read_only, Admission::ReadOnly),
-        };
+        let known = if asked.writes { &self.plain } else { &self.read_only };
         if known.includes(asked) {
-            return Some(admission);
+            return Some(Ok(Reach { writes: asked.writes, ..Reach::default() }));
         }
-        let refused = self.refused.iter().find(|(refused, _)| asked.includes(refused));
-        refused.map(|(_, why)| Admission::Refused(*why))
+        self.others.iter().find(|(known, _)| known == asked).map(|(_, admission)| *admission)
     }
 
     pub fn add(&mut self, asked: References, admission: Admission) {
-        if let Admission::Refused(why) = admission {
-            self.refused.push((asked, why));
-            return;
+        if let Ok(Reach { writes, reads_tables: false, has_writer: false }) = admission {
+            let read_only = (!writes).then_some(&mut self.read_only);
+            for known in read_only.into_iter().chain([&mut self.plain]) {
+                known.names.extend(asked.names.iter().cloned());
+                known.signs.extend(&asked.signs);
+            }
         }
-        if admission == Admission::ReadOnly {
-            self.read_only.names.extend(asked.names.iter().cloned());
-            self.read_only.signs.extend(&asked.signs);
-        }
-        self.replayable.names.extend(asked.names);
-        self.replayable.signs.extend(asked.signs);
+        self.others.push((asked, admission));
     }
 }

@@ -3,7 +3,8 @@
 -- $2: the characters of operators. $3: whether a name may belong to any schema.
 --
 -- A node is a kind and an OID. The kinds are: r, a relation; i, u and d, a relation in which rows are
--- inserted, updated or deleted; f, a function; t, a type; x, SKIP LOCKED. OIDs below 16384 are built in.
+-- inserted, updated or deleted; f, a function; t, a type; x, SKIP LOCKED; l, another row lock; o, a reading of
+-- rows that no statement shows; c, a reading of the clock; n, a column default with one. OIDs below 16384 are built in.
 -- Stored expressions are searched as node trees, because pg_depend omits built-in functions.
 with recursive names as (
     select left(item, 1) kind, substr(item, 2)::name as name from unnest($1::text[]) item
@@ -49,31 +50,41 @@ with recursive names as (
             from pg_type where is_type and oid = id
         union all select 'f', castfunc from pg_cast where is_type and oid >= 16384 and id in (castsource, casttarget)
         union all select 'f', amproc::oid from pg_amproc where is_type and oid >= 16384 and amproclefttype = id
-        union all select unnest(case
-                when found[1] = 'waitPolicy' then case found[2] when '1' then '{x}'::text[] end
-                when found[1] like '%type' then '{t}'
-                when found[1] <> 'relid' then '{f}'
-                when writes then '{i,u,d}'
-                when is_view then array[kind]
-                else '{r}' end), found[2]::oid
-            from (select tree, is_view, tree ~ ':commandType [2-9]' writes from (
-                select concat(ev_action, ev_qual), ev_type = '1' from pg_rewrite
+        union all select found.* from (select tree, is_view, default_id, tree ~ ':commandType [2-9]' writes from (
+                select concat(ev_action, ev_qual), ev_type = '1', null::oid from pg_rewrite
                     where is_relation and ev_class = id and (ev_type = '1' or events > 0)
                         and (select relkind <> 'm' from pg_class where oid = id)
-                union all select concat(polqual, polwithcheck), false from pg_policy where kind = 'r' and polrelid = id
-                union all select tgqual::text, false from pg_trigger where events > 0 and tgrelid = id and tgtype & events > 0
-                union all select adbin::text, false from pg_attrdef where kind in ('i', 'u') and adrelid = id
-                union all select conbin::text, false from pg_constraint where kind in ('i', 'u') and conrelid = id
-                union all select concat(indexprs, indpred), false from pg_index where kind in ('i', 'u') and indrelid = id
-                union all select partexprs::text, false from pg_partitioned_table where kind = 'i' and partrelid = id
-                union all select conbin::text, false from pg_constraint where is_type and contypid = id
-                union all select typdefaultbin::text, false from pg_type where is_type and oid = id
-                union all select concat(prosqlbody, proargdefaults), false from pg_proc where is_function and oid = id
-            ) trees(tree, is_view) where tree <> '' offset 0) trees,
-            regexp_matches(tree collate "C", ':(funcid|opfuncid|aggfnoid|winfnoid|relid|resulttype|consttype|waitPolicy) ([0-9]+)', 'g') found
+                union all select concat(polqual, polwithcheck), false, null from pg_policy where kind = 'r' and polrelid = id
+                union all select tgqual::text, false, null from pg_trigger where events > 0 and tgrelid = id and tgtype & events > 0
+                union all select adbin::text, false, oid from pg_attrdef where kind in ('i', 'u') and adrelid = id
+                union all select conbin::text, false, null from pg_constraint where kind in ('i', 'u') and conrelid = id
+                union all select concat(indexprs, indpred), false, null from pg_index where kind in ('i', 'u') and indrelid = id
+                union all select partexprs::text, false, null from pg_partitioned_table where kind = 'i' and partrelid = id
+                union all select conbin::text, false, null from pg_constraint where is_type and contypid = id
+                union all select typdefaultbin::text, false, null from pg_type where is_type and oid = id
+                union all select concat(prosqlbody, proargdefaults), false, null from pg_proc where is_function and oid = id
+            ) trees(tree, is_view, default_id) where tree <> '' offset 0) trees, lateral (
+                select unnest(case
+                    when found[1] = 'waitPolicy' then case found[2] when '1' then '{x}'::text[] else '{l}' end
+                    when found[1] like '%type' then '{t}'
+                    when found[1] <> 'relid' then '{f}'
+                    when writes then '{i,u,d}'
+                    when is_view then array[kind]
+                    else '{r}' end), found[2]::oid
+                from regexp_matches(tree collate "C",
+                    ':(funcid|opfuncid|aggfnoid|winfnoid|relid|resulttype|consttype|waitPolicy) ([0-9]+)', 'g') found
+                -- The rows that a view shows are compared. 3036 is pg_notify.
+                union all select 'o', 0 where strpos(tree, case when is_view and kind = 'r' then ':funcid 3036 ' else ':relid ' end) > 0
+                -- These are timeofday, now, age, the three timestamp functions, uuidv7, and keywords such as CURRENT_DATE.
+                union all select case when default_id is null then 'c' else 'n' end, coalesce(default_id, 0)
+                    where tree collate "C" ~ ':funcid (274|1299|1386|2059|264[789]|6429|6430) |SQLVALUEFUNCTION :op [0-8] '
+            ) found
     ) edge(kind, id)
 )
-select case when kind = 'x' then 'excluded' else 'writes' end, '' from walk where kind in ('x', 'i', 'u', 'd')
+select case kind when 'x' then 'excluded' when 'o' then 'reads' when 'c' then 'clock' else 'writes' end, '' from walk
+    where kind in ('x', 'l', 'o', 'c', 'i', 'u', 'd')
+union select 'default', (select concat(relname, chr(31), attname) from pg_attrdef d join pg_class c on c.oid = adrelid
+    join pg_attribute on attrelid = adrelid and attnum = adnum where d.oid = id) from walk where kind = 'n'
 union select 'excluded', '' from walk
     where kind = 'r' and (select relkind = 'f' or relpersistence <> 'p' from pg_class where oid = id)
 union select finding.* from walk, lateral (select * from pg_proc where kind = 'f' and oid = id offset 0) p, lateral (
@@ -87,9 +98,13 @@ union select finding.* from walk, lateral (select * from pg_proc where kind = 'f
                 'pg_database_size', 'array_sample', 'array_shuffle', 'system', 'bernoulli') then 'safe'
             else 'excluded' end
         when prosqlbody is not null or prokind = 'a' then 'safe'
+        when lanname = 'plpgsql' and prorettype = 2279 then 'trigger'
         when lanname in ('sql', 'plpgsql') then lanname::text
-        when lanname in ('c', 'internal') and (provolatile = 'i' or probin ~
-            '(^|/)(uuid-ossp|pgcrypto|citext|hstore|ltree|pg_trgm|unaccent|btree_gist|btree_gin|moddatetime)$') then 'safe'
+        when lanname = 'c' and probin ~ '(^|/)moddatetime$' then 'clock'
+        -- Only the server can pass an argument of the type internal, as it does to the functions of an index.
+        when lanname in ('c', 'internal') and (provolatile = 'i' or 2281 = any (proargtypes)
+            or provolatile = 's' and probin ~ '(^|/)postgis-[0-9.]+$' or probin ~
+            '(^|/)(uuid-ossp|pgcrypto|citext|hstore|ltree|pg_trgm|unaccent|btree_gist|btree_gin)$') then 'safe'
         else 'excluded' end,
         case when p.oid >= 16384 and lanname in ('sql', 'plpgsql') then prosrc else '' end
     from pg_language where oid = prolang

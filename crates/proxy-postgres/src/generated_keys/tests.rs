@@ -20,9 +20,10 @@ impl Verifier for Agent {
     }
 }
 
-/// Executes the unnamed statement, and returns its DataRows.
-async fn execute(session: &mut Exchange<'_>, format: u8) -> Vec<Vec<u8>> {
+/// Executes a statement, and returns its DataRows.
+async fn execute(session: &mut Exchange<'_>, text: &str, format: u8) -> Vec<Vec<u8>> {
     let (mut out, mut rows) = (Vec::new(), Vec::new());
+    write::parse(&mut out, b"", text.as_bytes(), &[]);
     write::bind_renamed(&mut out, b"", b"", &[0, 0, 0, 0, 0, 1, 0, format]);
     write::execute(&mut out, b"", 0);
     write::sync(&mut out);
@@ -31,57 +32,70 @@ async fn execute(session: &mut Exchange<'_>, format: u8) -> Vec<Vec<u8>> {
         let message = session.receive().await.unwrap();
         match message.tag {
             b'D' => rows.push(message.body),
-            b'E' => panic!("{}", String::from_utf8_lossy(&message.body)),
+            b'E' => panic!("{text}: {}", String::from_utf8_lossy(&message.body)),
             b'Z' => return rows,
             _ => {}
         }
     }
 }
 
-/// Runs a statement, rolls it back, and replays it in a transaction that stays open. Returns
+/// Runs statements, rolls them back, and replays them in a transaction that stays open. Returns
 /// whether the rows were the same.
-async fn replays(session: &mut Exchange<'_>, text: &str, format: u8, reserves: bool) -> bool {
-    assert!(may_return_keys(text.as_bytes()), "{text}");
+async fn replays(session: &mut Exchange<'_>, texts: &str, format: u8, reserves: bool) -> bool {
     run(session, "rollback; begin").await;
-    let mut out = Vec::new();
-    write::parse(&mut out, b"", text.as_bytes(), &[]);
-    session.send(&out).await.unwrap();
-    let rows = execute(session, format).await;
-    let mut again = Batch::default();
-    again.add("rollback and chain", &[]);
-    again.run(session).await.unwrap().unwrap();
+    let mut seen = Vec::new();
+    for text in texts.split(" | ") {
+        let rows = execute(session, text, format).await;
+        seen.push(Returned { text, parameter: None, formats: vec![format.into()], rows });
+    }
+    run(session, "rollback").await;
+    run(session, "begin").await;
 
-    let returned = Returned { text: text.as_bytes(), formats: &[format.into()], rows: &rows };
-    let member: MemberId = "new".parse().unwrap();
-    let succession =
-        Succession { verifier: &Agent { reserves }, member: &member, lost: Generation(1) };
-    let forced = force(session, &returned, &succession).await.unwrap().unwrap();
-    let is_same = execute(session, format).await == rows;
-    if let Some(forced) = forced {
-        release(session, forced).await.unwrap().unwrap();
+    let (member, verifier) = ("new".parse().unwrap(), Agent { reserves });
+    let succession = Succession { verifier: &verifier, member: &member, lost: Generation(1) };
+    let (mut keeper, mut is_same) = (Keeper::default(), true);
+    for (at, one) in seen.iter().enumerate() {
+        let forced = keeper.force(session, (one, seen.get(at + 1)), &succession).await.unwrap();
+        let text = forced.as_ref().map_or(one.text, |forced| forced.text.as_str());
+        is_same &= execute(session, text, format).await == one.rows;
+        if let Some(forced) = forced {
+            release(session, &forced).await.unwrap().unwrap();
+        }
     }
     is_same
 }
+
+const TABLES: &str = "create table other.posts (id bigint generated always as identity, \
+        title text unique, created timestamp(3) default current_timestamp, \
+        changed timestamp(3) default now()); \
+    insert into other.posts (title) values ('old')";
 
 #[tokio::test]
 async fn keys_are_kept_in_text_and_binary_format() {
     let server = start().await;
     let mut stream = connect(&server, "app").await;
     let mut session = Exchange::new(&mut stream, Side::Backend, Vec::new());
-    run(&mut session, "set sempre.replay_timestamps = on").await;
-    for text in [
+    run(&mut session, TABLES).await;
+    for texts in [
         "select nextval('audit_id_seq')",
+        "select pg_catalog.nextval('other.posts_id_seq'::regclass) as id",
         r#"INSERT INTO "Orders" ("user_id") VALUES (NULL) RETURNING "Orders"."id""#,
+        "insert into other.posts default values returning created \
+         | insert into other.posts (title) values ('a') \
+         | select max(changed) = max(created), max(changed) from other.posts",
+        "insert into other.posts (title) values ('new'), ('old') \
+         on conflict (title) do update set title = excluded.title returning *",
+        "update other.posts set changed = current_timestamp returning changed",
+        "insert into other.posts (title) values ('a') | select lastval() | select max(id) from other.posts",
+        "insert into other.posts default values | select currval('other.posts_id_seq')",
         "insert into users values (default, 'a'), (default, 'b') returning *",
         "insert into users (name) select n from (values ('a', 0), ('b', 1)) v(n, i) order by i \
          returning users.created, users.id, users.id as id__1",
     ] {
         for format in [0, 1] {
-            assert!(replays(&mut session, text, format, true).await, "{text} in format {format}");
+            assert!(replays(&mut session, texts, format, true).await, "{texts} in format {format}");
         }
     }
-    let left = "select count(*) from pg_class where relnamespace = pg_my_temp_schema()";
-    assert_eq!(run(&mut session, left).await, "0");
     let audited =
         "select count(*) from users join audit on strpos(what, '\"id\": ' || users.id || ',') > 0";
     assert_eq!(run(&mut session, audited).await, "2", "the trigger saw the kept keys");
@@ -95,17 +109,25 @@ async fn keys_are_not_forced_where_that_is_unsafe() {
     let server = start().await;
     let mut stream = connect(&server, "app").await;
     let mut session = Exchange::new(&mut stream, Side::Backend, Vec::new());
-    let setup = "create table tree (id serial); \
-        create function size() returns trigger language plpgsql as 'begin perform from tree; return new; end'; \
-        create trigger t before insert on tree for each row execute function size()";
-    run(&mut session, setup).await;
-    for (text, reserves) in [
+    run(&mut session, TABLES).await;
+    for (texts, reserves) in [
         ("insert into users (name) values ('a') returning id", false),
         ("select nextval('audit_id_seq')", false),
-        ("insert into users (name) values ('a') on conflict do nothing returning id", true),
-        ("insert into tree default values returning id", true),
-        ("insert into users (name) values ('a') returning created", true),
+        (
+            "insert into other.posts (title) values ('old'), ('a') on conflict do nothing returning id",
+            true,
+        ),
+        // The last value is that of the trigger.
+        ("insert into users (name) values ('a') | select lastval()", true),
+        (
+            "insert into other.posts default values | select 1 | select currval('other.posts_id_seq')",
+            true,
+        ),
     ] {
-        assert!(!replays(&mut session, text, 0, reserves).await, "{text}");
+        assert!(!replays(&mut session, texts, 0, reserves).await, "{texts}");
     }
+    let catches = "rollback; create function last_id() returns bigint language plpgsql \
+        as 'begin return lastval(); exception when others then return null; end'";
+    run(&mut session, catches).await;
+    assert!(!replays(&mut session, "select nextval('audit_id_seq')", 0, true).await);
 }

@@ -2,12 +2,16 @@
 //!
 //! A session records its client's messages, and hashes the responses that the client gets
 //! ([`recording`]). After the loss of the server it sends the messages through the ordinary
-//! forwarding code again, and compares the new responses instead of forwarding them ([`run`]).
+//! forwarding code again, and compares the new responses instead of forwarding them ([`execute`]).
 //! Nothing that can commit is sent before all that the client has seen has matched.
 //!
 //! The responses to a write outside a transaction block are buffered until its commit has ended. The
 //! client has then seen nothing that a second execution would have to reproduce.
 
+mod claim;
+mod clock;
+mod comparison;
+mod execute;
 mod recording;
 mod run;
 mod script;
@@ -18,10 +22,11 @@ pub(crate) use run::Interruption;
 pub(crate) use unread::is_unread;
 
 use crate::session::Session;
+use claim::Claimant;
+use clock::ClockCheck;
+use comparison::Comparison;
 use recording::split;
-use run::Comparison;
 use sempre_model::replay::ReplayFailure;
-use sempre_route::replay::Precedence;
 use sempre_wire::pg::{
     Piece,
     track::{Hints, Originator, Pending, Text, Verb},
@@ -46,7 +51,12 @@ enum History {
 pub(crate) struct Replay {
     pub recording: Recording,
     /// Other sessions wait for this one's replay.
-    pub precedence: Option<Precedence>,
+    pub claimant: Option<Box<Claimant>>,
+    /// The server connection has not waited for the other replays yet.
+    pub has_passed_barrier: bool,
+    /// A replay has kept a key, which `currval` and `lastval` do not know.
+    pub has_kept_key: bool,
+    clock_check: Option<ClockCheck>,
     /// The responses to a write outside a transaction block, while its commit is pending.
     buffered: Option<Vec<u8>>,
     comparison: Option<Box<Comparison>>,
@@ -172,6 +182,7 @@ impl Session<'_> {
 
     /// Counts a replayed transaction at its end. Until then, a second loss can still make it fail.
     pub(crate) fn count_replayed(&mut self) {
+        (self.replay.clock_check, self.replay.has_kept_key) = (None, false);
         if std::mem::take(&mut self.replay.history) != History::Undisturbed {
             self.proxy.shared.counters.count_replay(Ok(()));
         }

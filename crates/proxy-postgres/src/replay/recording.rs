@@ -62,7 +62,7 @@ impl Digest {
         }
     }
 
-    /// Hashes a RowDescription without its table OIDs and column numbers, which forced keys change.
+    /// Hashes a RowDescription without its table OIDs and column numbers, which a restore can change.
     fn add_columns(&mut self, body: &[u8]) {
         let (count, mut rest) = body.split_at(body.len().min(2));
         self.hasher.write(b"T");
@@ -109,6 +109,8 @@ pub(crate) struct Recording {
     pub(super) follows_changes: bool,
     /// The client has seen more than acknowledgements of its messages.
     has_content: bool,
+    /// The same since the last ReadyForQuery.
+    pub(super) is_midway: bool,
     /// The last message ended a cycle.
     ends_cycle: bool,
     /// Later messages do not depend on an earlier unnamed statement.
@@ -201,9 +203,15 @@ impl Recording {
             [] => !std::mem::replace(&mut self.knows_unnamed, true) && !changes,
             _ => changes,
         };
-        if !is_needed {
-            return;
+        if is_needed {
+            self.define(name, tracker);
         }
+        if let Some(name) = tracker.statements().deallocated_by(body).filter(|_| tag == b'Q') {
+            self.define(name, tracker);
+        }
+    }
+
+    fn define(&mut self, name: &[u8], tracker: &Tracker) {
         let parse = tracker.statement(name).and_then(Prepared::raw).unwrap_or_default();
         if self.has_room(HEADER + name.len() + 1 + parse.len()) {
             write::message(&mut self.messages, DEFINITION, |out| {
@@ -225,6 +233,8 @@ impl Recording {
             return self.refuse(ReplayFailure::TooLarge);
         }
         self.has_content |= !is_acknowledgement(piece.tag());
+        self.is_midway =
+            piece.tag() != b'Z' && (self.is_midway || !is_acknowledgement(piece.tag()));
         self.seen.add(piece);
         let statement = self.seen.statements;
         match (piece.tag(), *piece) {

@@ -1,105 +1,25 @@
-//! The replay of an interrupted transaction: its conditions, its execution and its comparison.
+//! The replay of an interrupted transaction: its conditions, its time limit and its end.
 
-use super::{
-    History,
-    recording::{Digest, Mark, Recording, is_asynchronous},
-    script::{Script, text_of},
-};
+use super::{History, comparison::Comparison, recording::Recording, script::Script};
 use crate::{
     abandoned::AbandonedBackend,
-    admission::{Admission, admit},
-    exchange::{Exchange, ExchangeError},
-    from_client::string,
-    generated_keys::{Forced, Returned, Succession, force, may_return_keys, release},
     pool::close_gracefully,
-    server_connection::ServerConnection,
     server_loss::LostServer,
     session::{Session, SessionEnd, Xid},
 };
 use sempre_model::replay::ReplayFailure;
 use sempre_route::{Role, stats::count};
 use sempre_wire::pg::{
-    BindNames, Message, Piece, Scanner, Side, TransactionStatus,
-    frontend::bind_result_formats,
-    track::{Hints, InFlightOutcome, Kind, Originator, Prepared, Text, Verb},
+    TransactionStatus,
+    state::Footprint,
+    track::{Hints, InFlightOutcome, Kind, Originator, Text, Verb},
 };
-use std::{collections::VecDeque, time::Duration};
-use tokio::time::{Instant, timeout_at};
+use std::time::Duration;
+use tokio::time::timeout;
 
 /// The time limit for a replay, with its waits for locks. The statement that was in flight is not
 /// part of it, and takes as long as it needs.
 const TIMEOUT: Duration = Duration::from_secs(10);
-/// How long other sessions let a replay go first. A slower one probably waits for one of them.
-const PRECEDENCE_MAX: Duration = Duration::from_secs(1);
-
-/// Compares the responses of a replay with those that the client has seen.
-pub(super) struct Comparison {
-    /// The number and the digest of the responses that the client has seen.
-    expected: (u32, u64),
-    /// The expected digests at the ReadyForQuery messages to come.
-    ready: VecDeque<u64>,
-    digest: Digest,
-    differs: bool,
-    /// The responses answer the messages that restore the prepared statements.
-    pub is_muted: bool,
-    /// Keys are being forced, which ends only when the statement is answered completely.
-    is_forcing: bool,
-    /// A statement of the current cycle returned values that could not be forced.
-    lacks_keys: bool,
-    /// The responses that the client has not seen yet. It gets them if the replay succeeds.
-    unseen: Vec<u8>,
-}
-
-impl Comparison {
-    fn with(recording: &Recording) -> Self {
-        let ready = |mark: &Mark| match mark {
-            Mark::Ready(digest) => Some(*digest),
-            Mark::Row(..) => None,
-        };
-        Self {
-            expected: (recording.seen.messages, recording.seen.value()),
-            ready: recording.marks.iter().filter_map(ready).collect(),
-            digest: Digest::default(),
-            differs: false,
-            is_muted: true,
-            is_forcing: false,
-            lacks_keys: false,
-            unseen: Vec::new(),
-        }
-    }
-
-    /// Whether all that the client has seen has arrived again.
-    fn has_matched(&self) -> bool {
-        !self.differs && self.digest.messages == self.expected.0
-    }
-
-    /// Takes a response. Returns false for one that the client gets whatever the outcome.
-    pub fn takes(&mut self, piece: &Piece<'_>) -> bool {
-        if matches!(piece.tag(), b'S' | b'A') {
-            return false;
-        }
-        if self.has_matched() {
-            self.unseen.extend_from_slice(piece.raw());
-        } else if !self.differs && !is_asynchronous(piece.tag()) {
-            self.digest.add(piece);
-            let digest = &self.digest;
-            self.differs = piece.tag() == b'Z' && self.ready.pop_front() != Some(digest.value())
-                || digest.messages == self.expected.0 && digest.value() != self.expected.1;
-            self.lacks_keys &= self.differs || piece.tag() != b'Z';
-        }
-        true
-    }
-
-    /// Whether the replay need not wait for further responses. These are forwarded as usual.
-    pub fn is_decided(&self) -> bool {
-        self.differs || self.has_matched() && !self.is_muted && !self.is_forcing
-    }
-
-    pub fn ends_too_early(&mut self) -> bool {
-        self.differs |= !self.is_muted && !self.has_matched();
-        self.differs
-    }
-}
 
 /// The transaction that a lost server has interrupted.
 pub(crate) struct Interruption {
@@ -114,7 +34,7 @@ pub(crate) struct Interruption {
     pub has_written: bool,
     history: History,
     /// The client is waiting for a response.
-    in_request: bool,
+    pub(super) in_request: bool,
 }
 
 /// Why a replay did not succeed.
@@ -135,27 +55,13 @@ fn is_harmless(text: Text) -> bool {
     matches!(text.verb, Verb::Empty | Verb::Begin | Verb::Session) && text.statements <= 1
 }
 
-/// Runs one exchange with the server, between two recorded messages.
-macro_rules! exchange {
-    ($link:expr, |$server:ident| $work:expr) => {{
-        let link: &mut ServerConnection = $link.as_mut().ok_or(ReplayFailure::LostAgain)?;
-        let kept = std::mem::take(&mut link.kept);
-        let mut $server = Exchange::new(&mut link.stream, Side::Backend, kept);
-        let result = $work.await;
-        link.kept = $server.rest();
-        if let Err(ExchangeError::Terminated(message)) = &result {
-            link.termination.clone_from(message);
-        }
-        result.map_err(|_| ReplayFailure::LostAgain)?
-    }};
-}
-
 impl Session<'_> {
     /// Takes the recording, after the loss of the server. For `unread`, see [`super::is_unread`].
     pub(crate) fn interruption(&mut self, unread: bool) -> Interruption {
         let mut recording = std::mem::take(&mut self.replay.recording);
+        (self.replay.clock_check, self.replay.has_kept_key) = (None, false);
         // A rollback does not undo these, so the state as of BEGIN is not all there is to restore.
-        if self.changes.hints().any(Hints::PREPARED | Hints::ADVISORY | Hints::ANYTHING) {
+        if self.changes.hints().any(Hints::ADVISORY | Hints::ANYTHING) {
             recording.refuse(ReplayFailure::Excluded);
         }
         let (tracker, withholds) = (&self.tracker, self.transaction.is_withholding());
@@ -171,9 +77,6 @@ impl Session<'_> {
         };
         let is_open = !tracker.is_synthesizing() && tracker.outlook() > InFlightOutcome::Answered;
         let failure = (withholds || is_open && !rolls_back).then_some(ReplayFailure::Excluded);
-        if failure.is_some() && recording.refusal.is_none() && recording.seen.messages > 0 {
-            self.replay.precedence = Some(self.proxy.shared.replays.announce());
-        }
         let is_query = tracker
             .pending()
             .last()
@@ -191,7 +94,6 @@ impl Session<'_> {
 
     /// Counts the transaction, unless its replay has succeeded and it is still running.
     pub(crate) fn count_interruption(&mut self, work: &Interruption) {
-        self.replay.precedence = None;
         let counters = &self.proxy.shared.counters;
         match work.failure {
             Some(why) => {
@@ -215,7 +117,7 @@ impl Session<'_> {
             return Ok(false);
         }
         let replayed = self.try_replay(work, lost, in_doubt).await;
-        self.replay.precedence = None;
+        self.replay.claimant = None;
         match replayed {
             Ok(history) => {
                 self.replay.history = history.max(std::mem::take(&mut work.history));
@@ -259,6 +161,13 @@ impl Session<'_> {
         if in_doubt && summaries.iter().any(writes) || self.is_unwanted(in_request) {
             return Err(ReplayFailure::Excluded.into());
         }
+        let footprint = Footprint::of(script.answered());
+        if footprint.writes && footprint.is_dependent {
+            return Err(ReplayFailure::DependentWrite.into());
+        }
+        if (footprint.writes || footprint.locks) && self.replay.claimant.is_none() {
+            return Err(ReplayFailure::LocksLost.into());
+        }
         if let Err(end) = self.attach().await {
             work.failure = Some(ReplayFailure::Timeout);
             // A client that is idle or in doubt learns the fate of its transaction first.
@@ -275,28 +184,32 @@ impl Session<'_> {
             return Err(ReplayFailure::LostAgain.into());
         }
 
-        let (cut, start) = (link.ticket.cut.clone(), Instant::now());
+        let (cut, member) = (link.ticket.cut.clone(), link.member.clone());
         let (hints, position) = (self.changes.hints(), self.client.checkpoint());
-        let (buffered, precedence) = (self.replay.buffered.take(), self.replay.precedence.take());
+        let (buffered, proxy) = (self.replay.buffered.take(), self.proxy);
         let mut is_read_only = false;
-        let mut result = {
-            let mut run = Box::pin(cut.during(async {
-                if has_run {
-                    is_read_only = self.admit_texts(&script, in_doubt).await?;
-                }
-                self.replay.comparison = Some(Box::new(Comparison::with(&work.recording)));
-                self.run_script(&script, lost, is_read_only, in_request).await
-            }));
-            let early = timeout_at(start + PRECEDENCE_MAX, &mut run).await;
-            drop(precedence);
-            match early {
-                Ok(result) => Ok(result),
-                Err(_) => timeout_at(start + TIMEOUT, run).await,
+        let run = async {
+            let mut holds = false;
+            if has_run {
+                holds = self.judge(&script, footprint, in_doubt, &mut is_read_only).await?;
             }
+            if !holds {
+                self.give_way().await;
+            }
+            let claimant = self.replay.claimant.take();
+            if holds && claimant.is_none() {
+                return Err(ReplayFailure::LocksLost);
+            }
+            self.replay.comparison = Some(Box::new(Comparison::with(&work.recording)));
+            let run = self.run_script(&script, lost, is_read_only, in_request);
+            let Some(claimant) = claimant else { return run.await };
+            let confirmed = claimant.precedence.run(&proxy.shared, &member, run).await;
+            confirmed.unwrap_or(Err(ReplayFailure::NotConfirmed))
         };
+        let mut result = timeout(TIMEOUT, Box::pin(cut.during(run))).await;
         if matches!(result, Ok(Some(Ok(_)))) {
             // The statement that was in flight must not take the rows of another replay.
-            self.proxy.shared.replays.wait().await;
+            self.give_way().await;
             // A cancel request during that wait has found no statement on the server.
             if self.is_unwanted(in_request) {
                 result = Ok(Some(Err(ReplayFailure::Excluded)));
@@ -335,27 +248,46 @@ impl Session<'_> {
     }
 
     /// Whether the client has left, or has cancelled the request that it is waiting for.
-    fn is_unwanted(&self, in_request: bool) -> bool {
+    pub(super) fn is_unwanted(&self, in_request: bool) -> bool {
         self.client.has_ended() || in_request && self.key.is_cancelled()
     }
 
-    /// Fails if the texts must not run again. Returns whether they only read.
-    async fn admit_texts(
+    /// Fails if the texts must not run again. Returns whether the answered ones may have written or
+    /// locked. `footprint` is theirs.
+    async fn judge(
         &mut self,
         script: &Script<'_>,
+        footprint: Footprint,
         in_doubt: bool,
+        is_read_only: &mut bool,
     ) -> Result<bool, ReplayFailure> {
-        match exchange!(self.link, |server| admit(&mut server, &script.texts, &script.types)) {
-            Admission::ReadOnly => Ok(true),
-            Admission::Replayable if in_doubt => Err(ReplayFailure::OutcomeUnknown),
-            Admission::Replayable => Ok(false),
-            Admission::Refused(why) => Err(why),
+        let mut reach = self.admit_texts(&script.texts, &script.types).await?;
+        *is_read_only = !reach.writes;
+        if reach.writes && in_doubt {
+            return Err(ReplayFailure::OutcomeUnknown);
         }
+        let answered = script.answered();
+        if answered.iter().all(|text| is_harmless(self.tracker.text(text))) {
+            return Ok(false);
+        }
+        // The statement in flight may be the only one that writes or reads other rows.
+        let is_plain = footprint.writes && !reach.reads_tables && !reach.has_writer;
+        if reach.writes && !is_plain && answered.len() < script.texts.len() {
+            reach = self.admit_texts(answered, &script.types).await?;
+        }
+        let is_dependent = footprint.is_dependent
+            || reach.reads_tables
+            || reach.has_writer && footprint.reads_tables;
+        if reach.writes && is_dependent {
+            return Err(ReplayFailure::DependentWrite);
+        }
+        Ok(reach.writes || footprint.locks)
     }
 
     /// Rolls back a failed replay by closing its connection.
     async fn abandon_replay(&mut self, why: ReplayFailure) {
-        if why == ReplayFailure::Timeout {
+        (self.replay.clock_check, self.replay.has_kept_key) = (None, false);
+        if matches!(why, ReplayFailure::Timeout | ReplayFailure::NotConfirmed) {
             // A backend that waits for a lock does not notice that its connection has closed.
             self.key.guard(false);
             self.proxy.cancels.cancel(self.key.process, &self.key.secret).await;
@@ -371,130 +303,5 @@ impl Session<'_> {
             self.abandoned = Some(Box::new(AbandonedBackend::of(&link)));
             close_gracefully(link);
         }
-    }
-
-    /// Sends recorded messages, one at a time, until all that the client has seen has matched.
-    /// Returns the others.
-    async fn run_script(
-        &mut self,
-        script: &Script<'_>,
-        lost: &LostServer,
-        is_read_only: bool,
-        in_request: bool,
-    ) -> Result<Vec<u8>, ReplayFailure> {
-        self.tracker.rewind();
-        self.transaction = Default::default();
-        self.changes.clear();
-        self.client.rewind(Scanner::new(Side::Frontend));
-        self.replay.recording.clear();
-        self.send_recorded(&script.definitions, false).await?;
-        let (mut rest, mut forced) = (&script.requests[..], None);
-        loop {
-            if self.is_unwanted(in_request) {
-                return Err(ReplayFailure::Excluded);
-            }
-            if self.replay.comparison.as_deref().is_some_and(Comparison::has_matched) {
-                let rest = rest.iter().map(|request| request.raw).chain([script.incomplete]);
-                return Ok(rest.flatten().copied().collect());
-            }
-            let (request, later) = rest.split_first().ok_or(ReplayFailure::ResultDiffers)?;
-            rest = later;
-            self.rule_out_commit(request, is_read_only)?;
-            if forced.is_none() {
-                forced = self.force_keys(script, request, later, lost).await?;
-            }
-            self.send_recorded(request.raw, forced.is_some()).await?;
-            if let Some(forced) = forced.take_if(|_| matches!(request.tag, b'Q' | b'E')) {
-                exchange!(self.link, |server| release(&mut server, forced))?;
-            }
-        }
-    }
-
-    /// Fails for a message that may commit, or end the block, before the comparison is complete.
-    fn rule_out_commit(
-        &self,
-        request: &Message<'_>,
-        is_read_only: bool,
-    ) -> Result<(), ReplayFailure> {
-        let tracker = &self.tracker;
-        let outside = !tracker.in_block();
-        let text = match request.tag {
-            b'S' if outside => return Err(ReplayFailure::ResultDiffers),
-            _ if tracker.is_skipping() => return Ok(()),
-            b'Q' => tracker.text(string(request.body)),
-            b'E' => tracker.portal(string(request.body)),
-            _ => return Ok(()),
-        };
-        let commits_alone = match request.tag {
-            b'Q' => text.verb != Verb::Begin && !is_read_only,
-            _ => text.hints.any(Hints::SELF_COMMITS),
-        };
-        if outside && commits_alone {
-            return Err(ReplayFailure::Excluded);
-        }
-        match text.hints.any(Hints::COMMITS | Hints::ROLLS_BACK | Hints::TWO_PHASE) {
-            true => Err(ReplayFailure::ResultDiffers),
-            false => Ok(()),
-        }
-    }
-
-    /// Forces the keys that the client has seen, if `request` is the Query or Bind that made them.
-    async fn force_keys(
-        &mut self,
-        script: &Script<'_>,
-        request: &Message<'_>,
-        later: &[Message<'_>],
-        lost: &LostServer,
-    ) -> Result<Option<Forced>, ReplayFailure> {
-        let tracker = &self.tracker;
-        let next = later.iter().find(|next| !matches!(next.tag, b'D' | b'H'));
-        let (text, formats) = match (request.tag, BindNames::decode(request.body), next) {
-            (b'Q', ..) => (string(request.body), Vec::new()),
-            (b'B', Ok(names), Some(next))
-                if next.tag == b'E' && string(next.body) == names.portal =>
-            {
-                let parse = tracker.statement(names.statement).and_then(Prepared::raw);
-                let formats = bind_result_formats(request.body).unwrap_or_default();
-                (parse.and_then(text_of).unwrap_or_default(), formats)
-            }
-            _ => return Ok(None),
-        };
-        let can_write = tracker.in_block()
-            && !tracker.is_skipping()
-            && tracker.status() != TransactionStatus::Failed;
-        if !can_write || !may_return_keys(text) {
-            return Ok(None);
-        }
-        let completed =
-            self.replay.comparison.as_ref().map_or(0, |so_far| so_far.digest.statements);
-        let rows = script.rows(completed);
-        let Some(link) = self.link.as_ref().filter(|_| !rows.is_empty()) else { return Ok(None) };
-        let (member, verifier) = (link.member.clone(), &*self.proxy.shared.verifier);
-        let returned = Returned { text, formats: &formats, rows: &rows };
-        let succession = Succession { verifier, member: &member, lost: lost.generation };
-        let forced = exchange!(self.link, |server| force(&mut server, &returned, &succession))?;
-        self.replay.comparison.iter_mut().for_each(|so_far| so_far.lacks_keys |= forced.is_none());
-        Ok(forced)
-    }
-
-    /// Sends messages, and compares their responses.
-    async fn send_recorded(
-        &mut self,
-        messages: &[u8],
-        is_forcing: bool,
-    ) -> Result<(), ReplayFailure> {
-        self.replay.comparison.iter_mut().for_each(|comparison| comparison.is_forcing = is_forcing);
-        let is_connected = self.forward_recorded(messages).await;
-        if let Some(comparison) = &mut self.replay.comparison {
-            // Only the first call is muted.
-            comparison.is_muted = false;
-            if comparison.differs && comparison.lacks_keys {
-                return Err(ReplayFailure::GeneratedKey);
-            }
-            if comparison.differs {
-                return Err(ReplayFailure::ResultDiffers);
-            }
-        }
-        if is_connected { Ok(()) } else { Err(ReplayFailure::LostAgain) }
     }
 }

@@ -1,10 +1,11 @@
 //! Reads a recording: what a replay must restore, admit and send.
 
 use super::recording::{DEFINITION, Mark, Recording, split, statement_of};
-use crate::from_client::string;
+use crate::{from_client::string, generated_keys::Returned};
 use sempre_model::replay::ReplayFailure;
 use sempre_wire::pg::{
     Message,
+    frontend::{bind_parameters, bind_result_formats},
     scan::HEADER,
     track::{Prepared, Statements},
     write,
@@ -23,6 +24,10 @@ pub(super) struct Script<'a> {
     pub texts: Vec<&'a [u8]>,
     /// The declared types of their parameters.
     pub types: Vec<u32>,
+    /// The number of texts of which the client may have seen a result.
+    answered: usize,
+    /// The position in `requests` of each Query and Bind, and the text that it probably ran.
+    runs: Vec<(usize, &'a [u8])>,
 }
 
 impl<'a> Script<'a> {
@@ -57,6 +62,8 @@ impl<'a> Script<'a> {
                 first.insert(text_of(parse).into_iter().collect());
             }
         }
+        let ready = recording.marks.iter().filter(|mark| matches!(mark, Mark::Ready(_))).count();
+        let (mut cycles, mut answered, mut runs) = (0, 0, Vec::new());
         for message in split(&recording.messages) {
             incomplete = &incomplete[message.raw.len()..];
             let Message { tag, body, raw } = message;
@@ -64,6 +71,10 @@ impl<'a> Script<'a> {
                 continue;
             }
             requests.push(message);
+            // After an error, a Query that the server has skipped gets no ReadyForQuery.
+            let is_answered =
+                cycles < ready + usize::from(recording.is_midway) || recording.has_failed;
+            cycles += usize::from(matches!(tag, b'Q' | b'S'));
             let Some((name, changes)) = statement_of(tag, body) else { continue };
             let meaning = match meanings.entry(name) {
                 Entry::Occupied(known) => known.into_mut(),
@@ -92,6 +103,10 @@ impl<'a> Script<'a> {
                 }
                 _ => {}
             }
+            if let (b'Q' | b'B', Some(text)) = (tag, texts.last()) {
+                runs.push((requests.len() - 1, *text));
+                answered = if is_answered { texts.len() } else { answered };
+            }
         }
         let recorded = split(&recording.messages).filter_map(|entry| match entry.tag {
             b'P' => Some(entry.raw),
@@ -100,11 +115,42 @@ impl<'a> Script<'a> {
         });
         let parses = meanings.into_keys().filter_map(at_loss).chain(recorded);
         let types = parses.filter_map(types_of).flatten().collect();
-        Ok(Self { recording, definitions, requests, incomplete, texts, types })
+        Ok(Self { recording, definitions, requests, incomplete, texts, types, answered, runs })
+    }
+
+    /// The texts of which the client may have seen a result.
+    pub fn answered(&self) -> &[&'a [u8]] {
+        &self.texts[..self.answered.min(self.texts.len())]
+    }
+
+    /// What the client has seen of the Query or Bind at this position. It runs `text`, and followed
+    /// this many completed statements.
+    pub fn returned<'b>(&self, at: usize, text: &'b [u8], completed: u32) -> Option<Returned<'b>>
+    where
+        'a: 'b,
+    {
+        let bind = Some(self.requests[at]).filter(|it| it.tag == b'B').map(|it| it.body);
+        let parameter = bind.and_then(|bind| bind_parameters(bind).ok()?.next()?);
+        Some(Returned {
+            text: str::from_utf8(text).ok()?,
+            parameter: parameter.and_then(|value| str::from_utf8(value).ok()),
+            formats: bind.and_then(|bind| bind_result_formats(bind).ok()).unwrap_or_default(),
+            rows: self.rows(completed),
+        })
+    }
+
+    /// Like [`Self::returned`] for the following statement, other than a DEALLOCATE.
+    pub fn next_returned(&self, at: usize, completed: u32) -> Option<Returned<'a>> {
+        let closes =
+            |text: &[u8]| text.get(..10).is_some_and(|it| it.eq_ignore_ascii_case(b"deallocate"));
+        let later = self.runs.iter().filter(|(position, _)| *position > at);
+        let (completed, (at, text)) =
+            (completed + 1..).zip(later).find(|(_, run)| !closes(run.1))?;
+        self.returned(*at, text, completed)
     }
 
     /// The rows of the statement that followed this many completed statements, if it completed too.
-    pub fn rows(&self, statement: u32) -> Vec<Vec<u8>> {
+    fn rows(&self, statement: u32) -> Vec<Vec<u8>> {
         let is_complete = statement < self.recording.seen.statements;
         let row = |mark: &Mark| match mark {
             Mark::Row(of, row) if *of == statement && is_complete => Some(row.clone()),
@@ -115,7 +161,7 @@ impl<'a> Script<'a> {
 }
 
 /// The parameter types of a Parse message. They follow the name, the text and their count.
-fn types_of(parse: &[u8]) -> Option<Vec<u32>> {
+pub(super) fn types_of(parse: &[u8]) -> Option<Vec<u32>> {
     let list = parse.get(HEADER..)?.splitn(3, |byte| *byte == 0).nth(2)?.get(2..)?;
     Some(list.as_chunks::<4>().0.iter().copied().map(u32::from_be_bytes).collect())
 }

@@ -17,7 +17,7 @@ pub(crate) fn is_unread(link: &ServerConnection, loss: &Loss, recording: &Record
     if link.sent < link.out.len() && !refused || link.stream.is_refused() {
         return true;
     }
-    matches!(loss, Loss::Ended(_)) && !link.reset && is_end_unacknowledged(&link.stream)
+    matches!(loss, Loss::Ended(_)) && link.failure.is_none() && is_end_unacknowledged(&link.stream)
 }
 
 /// Whether sent data was still unacknowledged when the peer closed its side.

@@ -232,7 +232,14 @@ async fn open(
         connect::to_target(&candidate.target).await.map_err(ConnectError::Retry)?;
     ticket.over(host);
     let (host, address) = (host.to_owned(), server.peer_addr().ok().map(Address::Tcp));
-    let mut led = RoutedConnection { server, ticket, candidate: candidate.clone(), host, address };
+    let mut led = RoutedConnection {
+        server,
+        ticket,
+        candidate: candidate.clone(),
+        host,
+        address,
+        is_replay: false,
+    };
     let mut admission = None;
     if indirect {
         let admitted = startup.applicant().admit(&proxy.shared, led, proxy.abilities()).await?;

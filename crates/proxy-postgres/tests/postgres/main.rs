@@ -12,6 +12,7 @@ mod autocommit;
 mod cancels;
 mod commits;
 mod encryption;
+mod exact_replay;
 mod identity;
 mod large_values;
 mod listeners;

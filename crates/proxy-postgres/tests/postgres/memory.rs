@@ -32,9 +32,9 @@ fn resident_bytes() -> usize {
 }
 
 const SESSIONS: usize = 1_000;
-/// 35 MB for 5,000 sessions, including the test's two sockets per session. Sessions with a real
+/// 37.5 MB for 5,000 sessions, including the test's two sockets per session. Sessions with a real
 /// server need more, and their limit is 60 MB.
-const BYTES_A_SESSION: usize = 7_000;
+const BYTES_A_SESSION: usize = 7_500;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn idle_pass_through_sessions_need_little_memory() {

@@ -211,7 +211,8 @@ async fn run_unread(client: &Client, sql: &str) {
 /// Asserts that the session ends by its next statement, with an error that names the lost state.
 async fn ends_when_used(client: &Client, connection: JoinHandle<Result<(), Error>>, left: &str) {
     loop {
-        let Err(error) = client.batch_execute("rollback; select 2").await else {
+        let ended = client.batch_execute("rollback").await;
+        let Err(error) = ended.and(client.batch_execute("select 2").await) else {
             panic!("the session continues without {left}");
         };
         match error.as_db_error() {

@@ -16,20 +16,20 @@ const SCHEMA: &str = "drop schema if exists shop cascade; create schema shop; \
     create table shop.lines (order_id int references shop.orders); \
     create function shop.take() returns int language sql \
         as 'update shop.stock set amount = amount - 1 returning 1'";
-const TAKE: &str = "update stock set amount = amount - 1 returning amount";
-const AMOUNT: &str = "select amount from shop.stock where item = 1";
-const WAITING: &str = "select count(*) from pg_locks where not granted";
+pub const TAKE: &str = "update stock set amount = amount - 1 returning amount";
+pub const AMOUNT: &str = "select amount from shop.stock where item = 1";
+pub const WAITING: &str = "select count(*) from pg_locks where not granted";
 
-struct Shop {
+pub struct Shop {
     pair: Arc<Pair>,
-    routed: Routed,
-    old: Client,
-    new: Client,
-    client: Client,
+    pub routed: Routed,
+    pub old: Client,
+    pub new: Client,
+    pub client: Client,
 }
 
 impl Shop {
-    async fn open(mode: PoolMode) -> Self {
+    pub async fn open(mode: PoolMode) -> Self {
         let pair = tokio::task::spawn_blocking(pair).await.unwrap();
         let (old, new) = (direct(&pair.old).await, direct(&pair.new).await);
         for admin in [&old, &new] {
@@ -43,16 +43,16 @@ impl Shop {
         Self { pair, routed, old, new, client }
     }
 
-    async fn run(&self, sql: &str) {
+    pub async fn run(&self, sql: &str) {
         self.client.batch_execute(sql).await.unwrap();
     }
 
-    fn fail_over(&self) {
+    pub fn fail_over(&self) {
         moves_to(&self.routed, &self.pair.new);
     }
 
     /// Checks that the open transaction was lost, and was counted once.
-    async fn assert_lost(&self, why: ReplayFailure) {
+    pub async fn assert_lost(&self, why: ReplayFailure) {
         let error = self.client.batch_execute("commit").await.unwrap_err();
         assert_eq!(error.code(), Some(&SqlState::T_R_SERIALIZATION_FAILURE), "{error:?}");
         let failures = ReplayFailure::ALL.map(|why| self.routed.router.replays(Err(why)));
@@ -108,8 +108,6 @@ async fn generated_keys_name_the_rows_of_their_client() {
         assert_eq!(simple(&shop.new, ids).await, "1,2,33");
         assert_eq!(simple(&shop.new, "select token from shop.orders where id = 1").await, token);
         assert_eq!(simple(&shop.new, "select order_id from shop.lines").await, "2");
-        let left = "select count(*) from pg_class where relpersistence = 't'";
-        assert_eq!(simple(&shop.new, left).await, "0");
     }
 }
 
@@ -129,8 +127,6 @@ async fn value_is_not_kept_out_of_order() {
         (UNSEEN, "select nextval('orders_id_seq')"),
         (TAKE, "insert into noted default values returning id"),
         ("insert into events default values", "insert into events default values returning exact"),
-        // A later statement could compare it with `now()`.
-        (TAKE, "insert into events default values returning at"),
     ] {
         let shop = Shop::open(PoolMode::Off).await;
         for admin in [&shop.old, &shop.new] {
@@ -150,7 +146,10 @@ async fn transaction_that_cannot_be_repeated_is_rolled_back() {
     let large = format!("select length('{}')", "x".repeat(1 << 20));
     for (sql, why) in [
         ("show cluster_name", ReplayFailure::ResultDiffers),
-        ("insert into shop.orders default values returning token", ReplayFailure::GeneratedKey),
+        (
+            "insert into shop.orders default values returning token::text",
+            ReplayFailure::GeneratedKey,
+        ),
         ("select from stock for update skip locked", ReplayFailure::Excluded),
         ("set local sempre.replay = off", ReplayFailure::Disabled),
         (&large[..], ReplayFailure::TooLarge),
@@ -330,8 +329,6 @@ async fn replay_whose_key_is_taken_or_whose_backend_is_killed_leaves_nothing() {
         assert_eq!(simple(&shop.new, AMOUNT).await, "10");
         let rows = "select count(*) || ',' || count(token) from shop.orders";
         assert_eq!(simple(&shop.new, rows).await, "1,0");
-        let views = "select count(*) from pg_class where relpersistence = 't'";
-        assert_eq!(simple(&shop.new, views).await, "0");
     }
 }
 

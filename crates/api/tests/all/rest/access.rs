@@ -22,6 +22,7 @@ anonymous get,options / /primary /master /read-write /leader /standby-leader /st
 anonymous get,options /read-only /read-only-sync /read-only-synchronous /read-only-quorum /sync
 anonymous get,options /synchronous /quorum /async /asynchronous /health /liveness /readiness
 anonymous get /metrics /v1/route /v1/route/verify /v1/route/committed /v1/route/waiting
+anonymous get /v1/route/declare /v1/route/confirmed
 viewer get /patroni /cluster /history /config /v1/status /v1/history /v1/replays /v1/operations /v1/events
 viewer get /v1/config /v1/openapi.json /v1/backups /v1/compare /v1/plans /v1/site /v1/remove
 viewer get /v1/rotation /v1/audit /v1/applications /v1/route/access /v1/route/clients

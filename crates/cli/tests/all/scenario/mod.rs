@@ -7,6 +7,7 @@ mod ageing;
 pub mod database;
 pub mod differential;
 mod drills;
+mod replays;
 mod slow_disk;
 mod unrestorable;
 

@@ -29,6 +29,26 @@ const SETTINGS: [&str; 8] = [
 /// Words that may precede a parenthesis, in addition to the harmless functions.
 const KEYWORDS: [&str; 5] = ["against", "datetime", "match", "returning", "rlike"];
 
+/// The functions with which a condition can select other rows each time.
+const VARYING: [&str; 16] = [
+    "curdate",
+    "current_date",
+    "current_time",
+    "current_timestamp",
+    "curtime",
+    "localtime",
+    "localtimestamp",
+    "now",
+    "rand",
+    "sysdate",
+    "unix_timestamp",
+    "utc_date",
+    "utc_time",
+    "utc_timestamp",
+    "uuid",
+    "uuid_short",
+];
+
 /// An identifier and the one before its dot.
 pub type Name = (Option<Vec<u8>>, Vec<u8>);
 
@@ -52,6 +72,11 @@ pub struct Survey {
     pub writes: bool,
     /// It may add rows.
     pub inserts: bool,
+    /// It locks rows that it reads.
+    pub locks: bool,
+    /// A write or a user variable may depend on rows that it does not lock, or on a condition that
+    /// varies. A replay could then have another effect with the same response.
+    pub is_dependent: bool,
     /// All identifiers that may be tables.
     pub names: BTreeSet<Name>,
     /// The quoted names after FROM and JOIN. In a stored view definition, these are all its tables.
@@ -124,6 +149,36 @@ impl<'a> Words<'a> {
         matches!(word(at), Token::Variable(_)) || word(at + scope).is_any(&SETTINGS)
     }
 
+    /// Whether the statement that begins here has an effect that depends on rows which it may not lock.
+    fn is_dependent(&self, start: usize) -> bool {
+        let verb = self.at(start);
+        let end = (start..self.0.len()).find(|at| self.at(*at) == END).unwrap_or(self.0.len());
+        let find = |words: &[&str]| (start + 1..end).find(|at| self.at(*at).is_any(words));
+        let has = |from: usize, words: &[&str]| (from..end).any(|at| self.at(at).is_any(words));
+        let sources = ["from", "join", "straight_join", "table"];
+        if verb.is_any(&["insert", "replace"]) {
+            return has(start, &sources);
+        }
+        if verb.is_any(&["update", "delete"]) {
+            // A statement with several tables lists them before this word.
+            let list = find(if verb.is("update") { &["set"] } else { &["where"] }).unwrap_or(end);
+            let own = usize::from(verb.is("delete") && self.at(start + 1).is("from"));
+            return (start..list).any(|at| self.at(at) == COMMA || self.at(at).is("using"))
+                || has(start + 1 + own, &sources)
+                || has(start, &["limit"])
+                || find(&["where"]).is_some_and(|at| has(at, &VARYING));
+        }
+        let assigns = |at: usize| {
+            self.at(at).is("into")
+                || matches!(self.at(at), Token::Variable(_))
+                    && matches!(self.at(at + 1), Token::Symbol(b':'))
+        };
+        let changes =
+            |at: usize| self.at(at).is_any(&["update", "delete"]) && !self.at(at - 1).is("for");
+        (verb.is("set") || (start + 1..end).any(assigns)) && has(start, &sources)
+            || verb.is("with") && (start + 1..end).any(changes)
+    }
+
     /// Whether the word at this position has an effect that no rollback undoes, or may have one.
     fn has_lasting_effect(&self, at: usize, columns: Option<usize>) -> bool {
         let (token, next) = (self.at(at), self.at(at + 1));
@@ -157,6 +212,8 @@ impl Survey {
             survey.inserts |= token.is_any(&["insert", "replace"]) && next != OPEN;
             survey.writes |=
                 survey.inserts || token.is_any(&["update", "delete"]) && !before.is("for");
+            survey.locks |= before.is("for") && token.is_any(&["update", "share"])
+                || token.is("lock") && next.is("in");
             if before != DOT || at < 2 || words.0[at - 2].1.is_none() {
                 survey.names.extend(words.name(at).map(|(name, _)| name));
             } else if words.at(at - 2).is_any(&["from", "join", "into", "update"]) {
@@ -178,6 +235,7 @@ impl Survey {
         let begins = verb.is("begin") && (second == END || second.is("work"))
             || verb.is("start") && second.is("transaction");
         self.begins |= begins;
+        self.is_dependent |= words.is_dependent(at);
         let is_admitted = begins && at == 0
             || verb.is_any(&["select", "with", "values", "table", "show", "describe", "desc"])
             || verb.is_any(&["insert", "update", "delete", "replace", "savepoint", "release"])
@@ -273,6 +331,32 @@ mod tests {
             | set @a = 1, sql_mode = '' | set global time_zone = 'UTC' | execute s";
         for text in excluded.split(" | ") {
             assert!(is_excluded(text), "{text}");
+        }
+    }
+
+    #[test]
+    fn write_that_may_read_rows_without_locking_them_is_dependent() {
+        let survey = |text: &str| Survey::of(text.as_bytes(), SYNTAX);
+        for text in [
+            "update t set a = a + 1, at = now() where id in (1, 2)",
+            "delete from d.t where id = ?",
+            "insert into t (a) values (now()) on duplicate key update a = values(a)",
+            "select a from t, u limit 1; set @a = 1; replace into t values (@a)",
+        ] {
+            assert!(survey(text).writes && !survey(text).is_dependent, "{text}");
+        }
+        let dependent = "insert into t select a from u | insert into t table u \
+            | update t, u set t.a = u.a | update t join u using (id) set a = 1 \
+            | update t set a = (select max(a) from u) | update t set a = 1 limit 1 \
+            | delete t from t, u | delete from t using t, u | delete from t where rand() < 0.5 \
+            | with w as (select 1) update t set a = 1 | set @a = (select a from t) \
+            | select a into @a from t | select count(@a := a) from t";
+        for text in dependent.split(" | ") {
+            assert!(survey(text).is_dependent, "{text}");
+        }
+        for clause in ["for update", "for share", "lock in share mode"] {
+            let found = survey(&format!("select a from t {clause}"));
+            assert!(found.locks && !found.writes && !found.is_dependent, "{clause}");
         }
     }
 

@@ -1,154 +1,119 @@
 //! Recognizes the statements whose generated values a replay can keep.
 
 use super::{
-    references::qualified_name,
+    references::{is_in, qualified_name, word_at},
     tokens::{
-        Token::{self, Sign, Word},
-        exact_tokens,
+        Token::{self, Sign},
+        exact_tokens, located_tokens,
     },
+    write::Write,
 };
+use std::ops::Range;
 
-/// A statement that may return generated values.
+/// A statement that may generate or show values that a second execution would not repeat.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum KeySource {
-    /// An INSERT with RETURNING and without ON CONFLICT, into a table without a schema name.
-    Insert(Insert),
-    /// `SELECT nextval('name')`, for a sequence without a schema name.
-    Sequence(String),
+    /// An INSERT or an UPDATE.
+    Write(Write),
+    /// A SELECT of `nextval`, `currval` or `lastval`, and nothing else.
+    Sequence(SequenceCall),
 }
 
-/// The parts of an INSERT.
+/// The name of a table or a sequence.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Insert {
-    /// The name of the table.
-    pub table: String,
-    /// The column list, if there is one.
-    listed: Option<Vec<String>>,
-    /// For each position of a VALUES list, whether all rows have DEFAULT there.
-    defaults: Vec<bool>,
-    returning: Vec<Output>,
+pub struct Relation {
+    /// The schema, or an empty string.
+    pub schema: String,
+    /// The name.
+    pub name: String,
 }
 
+/// A call of a function on a sequence.
 #[derive(Clone, Debug, PartialEq, Eq)]
-enum Output {
-    All,
-    Column(String),
-    Expression,
+pub struct SequenceCall {
+    /// It is `nextval`.
+    pub draws: bool,
+    /// The sequence. `None` for `lastval`.
+    pub sequence: Option<Relation>,
+    call: Range<usize>,
+    argument: Option<Range<usize>>,
+    /// The name of the result column, if no alias gives it.
+    label: Option<String>,
+}
+
+impl Relation {
+    /// Reads the name at the start of `tokens`. Returns it with its number of tokens.
+    pub(super) fn of(tokens: &[Token<'_>]) -> Option<(Self, usize)> {
+        let (parts, rest) = qualified_name(tokens);
+        let (schema, name) = match parts[..] {
+            [name] => ("", name),
+            [schema, name] => (schema, name),
+            _ => return None,
+        };
+        Some((Self { schema: schema.into(), name: name.into() }, tokens.len() - rest.len()))
+    }
 }
 
 impl KeySource {
-    /// Reads a text. `None`: it has another form, or several statements.
-    pub fn of(text: &[u8]) -> Option<Self> {
-        let tokens = exact_tokens(std::str::from_utf8(text).ok()?);
+    /// Reads a text. `parameter` is the value of `$1`, if there is one. `None`: the text has another
+    /// form, or several statements.
+    pub fn of(text: &str, parameter: Option<&str>) -> Option<Self> {
+        let (tokens, spans) = located_tokens(text);
         let tokens = tokens.strip_suffix(&[Sign(';')]).unwrap_or(&tokens);
-        match tokens {
+        match word_at(tokens, 0) {
             _ if tokens.contains(&Sign(';')) => None,
-            [Word(verb), _, rest @ ..] if verb == "insert" => Insert::of(rest).map(Self::Insert),
-            [Word(verb), Word(call), Sign('('), Token::String(name), Sign(')'), alias @ ..]
-                if verb == "select" && call == "nextval" && is_alias(alias) =>
-            {
-                let [name] = &exact_tokens(name)[..] else { return None };
-                Some(Self::Sequence(name.name()?.to_owned()))
-            }
-            _ => None,
+            "select" => SequenceCall::of(tokens, &spans, parameter).map(Self::Sequence),
+            _ => Write::of(tokens, &spans).map(Self::Write),
         }
     }
 }
 
-impl Insert {
-    /// Reads what follows INSERT INTO.
-    fn of(tokens: &[Token<'_>]) -> Option<Self> {
-        let is_upsert =
-            |pair: &[Token<'_>]| (pair[0].word(), pair[1].word()) == (Some("on"), Some("conflict"));
-        let parts = split(tokens, |token| token.word() == Some("returning"));
-        let [head, returning] = parts[..] else { return None };
-        let (name, mut rest) = qualified_name(head);
-        if name.len() != 1 || head.windows(2).any(is_upsert) {
+impl SequenceCall {
+    fn of(tokens: &[Token<'_>], spans: &[Range<usize>], parameter: Option<&str>) -> Option<Self> {
+        let (function, length) = Relation::of(&tokens[1..])?;
+        let (open, close) = (1 + length, tokens.iter().position(|token| *token == Sign(')'))?);
+        let is_known = matches!(&function.schema[..], "" | "pg_catalog")
+            && is_in("nextval currval lastval", &function.name);
+        if !is_known || tokens.get(open) != Some(&Sign('(')) || !is_alias(&tokens[close + 1..]) {
             return None;
         }
-        if rest.first()?.word() == Some("as") {
-            rest = rest.get(2..)?;
-        }
-        let mut listed = None;
-        if let [Sign('('), after @ ..] = rest {
-            let end = after.iter().position(|token| *token == Sign(')'))?;
-            let name = |item: &[Token<'_>]| item.first()?.name().map(str::to_owned);
-            listed = Some(items(&after[..end]).into_iter().map(name).collect::<Option<Vec<_>>>()?);
-            rest = &after[end + 1..];
-        }
-        let mut defaults = Vec::new();
-        match rest.first()?.word() {
-            Some("values") => {
-                for row in items(&rest[1..]) {
-                    let [Sign('('), row @ .., Sign(')')] = row else { return None };
-                    let row = items(row);
-                    defaults.resize(row.len(), true);
-                    for (all, item) in defaults.iter_mut().zip(row) {
-                        *all &= matches!(item, [Word(word)] if word == "default");
-                    }
-                }
-            }
-            Some("default") => {}
-            // Only the server knows how many columns a query has.
-            _ if listed.is_none() => return None,
-            _ => {}
-        }
-        let returning = items(returning).into_iter().map(output).collect::<Option<Vec<_>>>()?;
-        Some(Self { table: name[0].to_owned(), listed, defaults, returning })
-    }
-
-    /// For each column of the result, the index of the table's column whose default it shows.
-    /// `columns`: all columns of the table, in their order.
-    pub fn returned_defaults(&self, columns: &[&str]) -> Vec<Option<usize>> {
-        let takes_default = |at: &usize| match &self.listed {
-            Some(listed) => (listed.iter().position(|name| name == columns[*at]))
-                .is_none_or(|position| self.defaults.get(position) == Some(&true)),
-            None => self.defaults.get(*at) != Some(&false),
+        let name = match &tokens[open + 1..close] {
+            [] => None,
+            [name] | [name, Sign(':'), Sign(':'), _] => Some(match name {
+                Token::String(name) => &name[..],
+                Token::Parameter(1) => parameter?,
+                _ => return None,
+            }),
+            _ => return None,
         };
-        let mut shown = Vec::new();
-        for output in &self.returning {
-            match output {
-                Output::All => shown.extend((0..columns.len()).map(Some)),
-                Output::Column(name) => shown.push(columns.iter().position(|known| known == name)),
-                Output::Expression => shown.push(None),
-            }
-        }
-        shown.into_iter().map(|at| at.filter(takes_default)).collect()
+        let sequence = match name {
+            Some(name) => Some(Relation::of(&exact_tokens(name))?.0),
+            None => None,
+        };
+        Some(Self {
+            draws: function.name == "nextval",
+            sequence,
+            call: spans[1].start..spans[close].end,
+            argument: name.map(|_| spans[open].start..spans[close].end),
+            label: (close + 1 == tokens.len()).then_some(function.name),
+        })
     }
-}
 
-/// Reads an item of RETURNING. `None`: its number of columns is unknown.
-fn output(item: &[Token<'_>]) -> Option<Output> {
-    let (name, rest) = qualified_name(item);
-    match (name.last(), rest) {
-        (_, [Sign('*')]) => Some(Output::All),
-        (Some(column), _) if is_alias(rest) => Some(Output::Column((*column).to_owned())),
-        _ if item.ends_with(&[Sign('*')]) => None,
-        _ => Some(Output::Expression),
+    /// The statement with `value` in the place of the call. It has the same parameter and column.
+    pub fn rewrite(&self, text: &str, value: i64) -> String {
+        let mut call = format!("'{value}'::pg_catalog.int8");
+        if let Some(argument) = self.argument.clone() {
+            let argument = &text[argument];
+            call = format!("case when {argument}::pg_catalog.regclass is not null then {call} end");
+        }
+        let label = self.label.as_ref().map(|name| format!(" as {name}")).unwrap_or_default();
+        format!("{} {call}{label} {}", &text[..self.call.start], &text[self.call.end..])
     }
 }
 
 /// Whether the tokens are `AS name`, or none.
-fn is_alias(tokens: &[Token<'_>]) -> bool {
-    tokens.is_empty() || matches!(tokens, [Word(word), _] if word == "as")
-}
-
-fn items<'a, 'b>(tokens: &'a [Token<'b>]) -> Vec<&'a [Token<'b>]> {
-    split(tokens, |token| *token == Sign(','))
-}
-
-/// Splits at the separators that are outside parentheses and brackets.
-fn split<'a, 'b>(
-    tokens: &'a [Token<'b>],
-    is_separator: fn(&Token<'_>) -> bool,
-) -> Vec<&'a [Token<'b>]> {
-    let mut depth = 0;
-    let parts = tokens.split(|token| {
-        depth += i32::from(matches!(token, Sign('(' | '[')));
-        depth -= i32::from(matches!(token, Sign(')' | ']')));
-        depth == 0 && is_separator(token)
-    });
-    parts.collect()
+pub(super) fn is_alias(tokens: &[Token<'_>]) -> bool {
+    tokens.is_empty() || tokens.len() == 2 && word_at(tokens, 0) == "as"
 }
 
 #[cfg(test)]
@@ -156,35 +121,42 @@ mod tests {
     use super::*;
 
     #[test]
-    fn returned_defaults_are_found() {
-        for (text, want) in [
-            (r#"INSERT INTO "t" ("a") VALUES ($1), (f(1, 2)) RETURNING "t"."id";"#, "0"),
-            ("insert into t as x (a) select 1 returning a, id + 1, x.id as b", "--0"),
-            ("insert into t (id, a) values (default, 1), (default, default) returning *", "0-2"),
-            ("insert into t values (1, default) returning t.*", "-12"),
-            ("insert into t default values returning at", "2"),
+    fn call_on_a_sequence_is_replaced_by_its_value() {
+        let guarded = |argument: &str| {
+            format!("case when ({argument})::pg_catalog.regclass is not null then VALUE end")
+        };
+        for (text, sequence, expected) in [
+            ("SELECT LASTVAL()", None, "SELECT VALUE as lastval".to_owned()),
+            ("select currval($1) as id;", Some("q"), format!("select {} as id;", guarded("$1"))),
+            (
+                r#"select pg_catalog.nextval ('s."Q"')"#,
+                Some("Q"),
+                format!("select {} as nextval", guarded(r#"'s."Q"'"#)),
+            ),
         ] {
-            let Some(KeySource::Insert(insert)) = KeySource::of(text.as_bytes()) else {
+            let Some(KeySource::Sequence(call)) = KeySource::of(text, Some("q")) else {
                 panic!("{text}")
             };
-            let found = insert.returned_defaults(&["id", "a", "at"]).into_iter();
-            let found: String =
-                found.map(|at| at.map_or("-".into(), |at| at.to_string())).collect();
-            assert_eq!((insert.table.as_str(), found.as_str()), ("t", want), "{text}");
+            assert_eq!(call.sequence.as_ref().map(|it| &it.name[..]), sequence);
+            let rewritten = call.rewrite(text, 7).replace("'7'::pg_catalog.int8", "VALUE");
+            assert!(rewritten.split_whitespace().eq(expected.split(' ')), "{rewritten}");
         }
     }
 
     #[test]
     fn other_forms_are_not_recognized() {
         for text in [
-            "insert into t (a) values (1)",
-            "insert into s.t (a) values (1) returning id",
-            "insert into t (a) select 1 on conflict do nothing returning id",
             "insert into t (a) values (1) returning id; select 1",
-            "select nextval('s.q')",
+            "insert into t select 1 returning id",
+            "with a as (select 1) insert into t (a) values (1) returning id",
+            "update t set (a, b) = (now(), 1) returning a",
             "select nextval('q') from t",
+            "select other.nextval('q')",
+            "select currval($1)",
+            "select",
+            "",
         ] {
-            assert_eq!(KeySource::of(text.as_bytes()), None, "{text}");
+            assert_eq!(KeySource::of(text, None), None, "{text}");
         }
     }
 }

@@ -52,11 +52,11 @@ pub struct References {
     pub needs_standard_syntax: bool,
 }
 
-fn is_in(list: &str, word: &str) -> bool {
+pub(super) fn is_in(list: &str, word: &str) -> bool {
     list.split(' ').any(|known| known == word)
 }
 
-fn word_at<'a>(tokens: &'a [Token<'_>], at: usize) -> &'a str {
+pub(super) fn word_at<'a>(tokens: &'a [Token<'_>], at: usize) -> &'a str {
     tokens.get(at).and_then(Token::word).unwrap_or_default()
 }
 
@@ -80,8 +80,8 @@ impl References {
                 // What precedes a COMMIT in the same text may have been committed.
                 require(!has_ended)?;
                 has_ended = self.command(statement)?;
-                // The names of savepoints vary, and name no object.
-                if is_in("savepoint release rollback", word_at(statement, 0)) {
+                // The names of savepoints and of statements vary, and name no object.
+                if is_in("savepoint release rollback deallocate", word_at(statement, 0)) {
                     continue;
                 }
             }
@@ -129,7 +129,7 @@ impl References {
     /// Notes that a setting changes. `value` is empty if it is unknown.
     pub fn setting(&mut self, name: &str, value: &str) -> Result<(), Exclusion> {
         match name.to_ascii_lowercase().as_str() {
-            "sempre.replay" if !is_in("on true", value) => return Err(Exclusion::Disabled),
+            "sempre.replay" if !is_in("on true exact", value) => return Err(Exclusion::Disabled),
             // The search path can contain the name of the role.
             "search_path"
             | "schema"

@@ -1,5 +1,7 @@
 //! A lexer for SQL and PL/pgSQL. Strings keep their content, so that dynamic SQL can be read too.
 
+use std::ops::Range;
+
 /// A token. Comments and white space are left out.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Token<'a> {
@@ -46,10 +48,21 @@ pub(super) fn tokens(text: &str) -> Vec<Token<'_>> {
 }
 
 /// Like [`tokens`], but a quoted identifier differs from a keyword.
-pub(super) fn exact_tokens(mut text: &str) -> Vec<Token<'_>> {
-    let mut found = Vec::new();
+pub(super) fn exact_tokens(text: &str) -> Vec<Token<'_>> {
+    read(text, |_| {})
+}
+
+/// Like [`exact_tokens`], with the bytes of each token.
+pub(super) fn located_tokens(text: &str) -> (Vec<Token<'_>>, Vec<Range<usize>>) {
+    let mut spans = Vec::new();
+    (read(text, |span| spans.push(span)), spans)
+}
+
+fn read(mut text: &str, mut locate: impl FnMut(Range<usize>)) -> Vec<Token<'_>> {
+    let (mut found, length) = (Vec::new(), text.len());
     let mut escapes = false;
     while let Some(first) = text.chars().next() {
+        let (count, start) = (found.len(), length - text.len());
         let has_escapes = std::mem::take(&mut escapes);
         let rest = &text[first.len_utf8()..];
         text = match first {
@@ -95,6 +108,9 @@ pub(super) fn exact_tokens(mut text: &str) -> Vec<Token<'_>> {
                 rest
             }
         };
+        if found.len() > count {
+            locate(start..length - text.len());
+        }
     }
     found
 }

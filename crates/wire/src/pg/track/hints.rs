@@ -40,7 +40,7 @@ impl Hints {
     pub const SELF_COMMITS: Self = Self(1 << 13);
     /// The statement reads data from the client (COPY FROM STDIN).
     pub const COPIES_IN: Self = Self(1 << 14);
-    /// It takes a value from a sequence, which `currval` and `lastval` return afterwards.
+    /// It takes a value from a sequence, or asks for the last one that the session took.
     pub const SEQUENCES: Self = Self(1 << 15);
     /// The statement calls a function that is not known to be harmless, so the text does not show
     /// its effects. Most functions have none, so this hint is not part of [`Hints::STATE`].

@@ -133,6 +133,8 @@ pub struct Tracker {
     loss: Box<[u8]>,
     /// That error has not been sent yet.
     unreported: bool,
+    /// The current cycle has a Close that preceded that report.
+    has_closed: bool,
     /// The client has tried to continue its lost block from a savepoint. It may have caught the
     /// error, so its COMMIT must fail too.
     tried_savepoint: bool,
@@ -174,6 +176,7 @@ impl Tracker {
             standing_in: false,
             discarding: false,
             unreported: false,
+            has_closed: false,
             loss: Box::default(),
             tried_savepoint: false,
             made_up: false,
@@ -375,7 +378,11 @@ impl Tracker {
                     false => self.begin(originator, Kind::Query, body, b"", None),
                 };
                 self.statements.drop_unnamed();
-                self.push(Pending::new(Kind::Query, originator, text));
+                let mut pending = Pending::new(Kind::Query, originator, text);
+                if let Some(name) = self.statements.deallocated_by(body).filter(|_| whole) {
+                    (pending.name, pending.text.hints) = (Some(name.into()), Hints::NONE);
+                }
+                self.push(pending);
             }
             b'P' => self.parse(originator, body, raw, whole),
             b'B' => {

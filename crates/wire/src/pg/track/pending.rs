@@ -54,7 +54,7 @@ pub struct Pending {
     pub failed: bool,
     /// For Bind and Close: whether it refers to the unnamed portal.
     pub(super) unnamed_portal: bool,
-    /// For Parse and Close: the statement name, if any. For Bind and Describe: the statement whose
+    /// For Parse, Close and a plain DEALLOCATE: the statement name, if any. For Bind and Describe: the statement whose
     /// description is to be recorded.
     pub(super) name: Option<Box<[u8]>>,
     /// For Parse: its serial number.

@@ -232,8 +232,11 @@ impl Tracker {
             return ResponseContent::Complete { tag, text: Text::UNKNOWN };
         };
         let (kind, text, client) = (front.kind, front.text, front.originator == Originator::Client);
+        let closed = front.name.clone();
         self.front_completed();
-        if client {
+        if let Some(name) = closed {
+            self.statements.closed(&name);
+        } else if client {
             // The proxy's own queries do not change the client's state.
             self.follow_transaction(tag, text, kind);
             self.hints |= tag::hints(tag) | text.hints;

@@ -17,6 +17,8 @@ pub const STATEMENTS_BYTES_MAX: usize = 8 << 20;
 /// A buffer up to this many bytes is kept for the next unnamed statement.
 const SPARE_MAX: usize = 4_096;
 
+const DEALLOCATE: &[u8] = b"deallocate ";
+
 /// A prepared statement.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Prepared {
@@ -241,6 +243,16 @@ impl Statements {
         self.entry(name)?.confirmed.as_ref()
     }
 
+    /// The statement that a simple query closes, if its text is a plain DEALLOCATE. PHP's PDO sends
+    /// one after each statement.
+    #[inline]
+    pub fn deallocated_by<'a>(&self, body: &'a [u8]) -> Option<&'a [u8]> {
+        let (verb, rest) = body.split_at_checked(DEALLOCATE.len())?;
+        let name = rest.strip_suffix(b"\0").filter(|_| verb.eq_ignore_ascii_case(DEALLOCATE))?;
+        let is_plain = name.iter().all(|byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'_'));
+        (is_plain && name != b"all" && self.named.contains_key(name)).then_some(name)
+    }
+
     /// All confirmed statements in arbitrary order. The unnamed one has the empty name.
     pub fn iter(&self) -> impl Iterator<Item = (&[u8], &Prepared)> {
         let unnamed = self.unnamed.confirmed.iter().map(|confirmed| (&b""[..], confirmed));
@@ -256,7 +268,7 @@ impl Statements {
         self.named.len()
     }
 
-    /// Keeps only the named statements that the server still has. SQL DEALLOCATE is not tracked.
+    /// Keeps only the named statements that the server still has. Only a plain DEALLOCATE is tracked.
     pub fn retain(&mut self, mut keep: impl FnMut(&[u8]) -> bool) {
         self.named.retain(|name, entry| {
             if entry.confirmed.is_some() && !keep(name) {

@@ -206,7 +206,8 @@ impl Tracker {
             let ends_block = in_block && first && last.text.ends_block();
             self.tried_savepoint |=
                 in_block && cycle.iter().any(|pending| pending.text.verb == Verb::RollbackTo);
-            let is_known_failed = self.status == TransactionStatus::Failed && !self.tried_savepoint;
+            let is_known_failed =
+                self.status == TransactionStatus::Failed && !self.tried_savepoint && !lost;
             if ends_block
                 && last.kind == Kind::Query
                 && last.completed == 0
@@ -224,7 +225,10 @@ impl Tracker {
                         false => out.extend_from_slice(error),
                     }
                 }
-                lost = false;
+                // Drivers ignore the response to a Close, and would take a ROLLBACK for their commit.
+                let closes =
+                    |it: &Pending| matches!(it.kind, Kind::CloseStatement | Kind::ClosePortal);
+                lost &= in_block && !first && cycle[..cycle.len() - 1].iter().all(closes);
                 // A failed COMMIT also ends its block.
                 in_block &= !cycle.iter().any(|pending| pending.text.ends_block());
             }
@@ -273,9 +277,11 @@ impl Tracker {
             b'd' | b'c' | b'f' | b'H' | b'p' => {}
             b'S' => {
                 self.skipping = false;
-                if std::mem::take(&mut self.unreported) {
+                if self.unreported {
                     out.extend_from_slice(&self.loss);
                 }
+                // As in `failed`, the response to a Close has not told the application.
+                self.unreported &= std::mem::take(&mut self.has_closed) && self.in_block;
                 self.end_cycle(out);
             }
             _ if self.skipping => {}
@@ -304,6 +310,7 @@ impl Tracker {
                     }
                     _ => self.forget_portal(name),
                 }
+                self.has_closed = self.unreported;
                 write::close_complete(out);
             }
             _ if whole && self.in_block && self.stand_in_extended(tag, body, raw, out) => {}

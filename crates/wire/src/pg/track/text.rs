@@ -404,7 +404,7 @@ impl TextScan {
             b"stdin" if self.verb == Verb::Copy => Hints::COPIES_IN,
             _ if word.len() < 7 => return,
             _ if word.starts_with(b"pg_temp") => Hints::TEMPORARY,
-            b"nextval" => Hints::SEQUENCES,
+            b"nextval" | b"currval" | b"lastval" => Hints::SEQUENCES,
             b"setseed" => Hints::SETTINGS,
             // A rule of this view calls `set_config`.
             b"pg_settings" if self.writes => Hints::SETTINGS,

@@ -1,14 +1,15 @@
-//! The parts of transaction replay that all protocols share: the memory limits, and the order of
-//! work on a new primary.
+//! The parts of transaction replay that all protocols share: the memory limits, and the conditions
+//! under which a transaction that wrote or locked may run again (ADR 101).
 
-use std::{
-    sync::{
-        Arc,
-        atomic::{AtomicUsize, Ordering::Relaxed},
-    },
-    time::Duration,
-};
-use tokio::{sync::watch, time::timeout};
+mod barrier;
+mod locks;
+mod order;
+
+pub use barrier::Barrier;
+pub use locks::{Ending, held_locks};
+pub use order::{Precedence, ReplayOrder};
+
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
 /// The most memory that the recording of one transaction may use, bytes.
 pub const SESSION_MAX_BYTES: usize = 1 << 20;
@@ -17,8 +18,6 @@ pub const TOTAL_MAX_BYTES: usize = 256 << 20;
 /// Each recording may use this much without a reservation, bytes. Short transactions therefore
 /// touch no shared counter, and large ones cannot displace them.
 const UNRESERVED_BYTES: usize = 4 << 10;
-/// The longest time for which other work waits for the replays of a port.
-const PRECEDENCE_MAX: Duration = Duration::from_millis(500);
 
 static RESERVED_BYTES: AtomicUsize = AtomicUsize::new(0);
 
@@ -48,37 +47,6 @@ impl Drop for Reservation {
         if self.0 > 0 {
             RESERVED_BYTES.fetch_sub(self.0, Relaxed);
         }
-    }
-}
-
-/// Lets the statements that clients have seen answered run on a new primary before other work,
-/// which could take their rows and their keys.
-#[derive(Debug, Default)]
-pub struct ReplayOrder(Arc<watch::Sender<usize>>);
-
-/// A replay that other work waits for, until this value is dropped.
-#[derive(Debug)]
-pub struct Precedence(Arc<watch::Sender<usize>>);
-
-impl ReplayOrder {
-    /// Announces a replay. A session calls this when it loses its server.
-    pub fn announce(&self) -> Precedence {
-        self.0.send_modify(|count| *count += 1);
-        Precedence(self.0.clone())
-    }
-
-    /// Waits for the announced replays. A session without a [`Precedence`] calls this after it has
-    /// got a new server connection.
-    pub async fn wait(&self) {
-        if *self.0.borrow() > 0 {
-            let _ = timeout(PRECEDENCE_MAX, self.0.subscribe().wait_for(|count| *count == 0)).await;
-        }
-    }
-}
-
-impl Drop for Precedence {
-    fn drop(&mut self) {
-        self.0.send_modify(|count| *count -= 1);
     }
 }
 
