@@ -1,21 +1,32 @@
 //! The history of a run, and its check against the invariants of transaction replay.
 
+use super::conflicts;
 use crate::client::{OUTCOME_UNKNOWN, TRY_AGAIN};
 use std::collections::BTreeMap;
 
 /// The invariants. A [`Violation`] has the number of one, from 1.
-pub const INVARIANTS: [&str; 6] = [
+pub const INVARIANTS: [&str; 12] = [
     "an acknowledged transaction exists exactly once, and none exists after 40001",
     "the delivered results are those of the execution that committed",
     "each delivered id names the client's own row, and no client fails for another's id",
     "a failed replay is rolled back and gives a documented error",
     "no view, insert_id, lock or rewound sequence remains",
     "excluded, cancelled and killed statements do not run again",
+    "no two committed inserts share a key, even if their rows are deleted",
+    "under one lock, key order is commit order, and no key appears below a watermark",
+    "no write contains a value that was committed after its answer",
+    "a transaction does not commit if another client has had its lock meanwhile",
+    "a transaction has one now()",
+    "a stopped or dead router does not keep the barrier closed",
 ];
 /// Stands for the SQLSTATE of a connection that ended without one.
 pub(super) const CLOSED: &str = "closed";
 /// The errors of a lost server or router.
 const DOCUMENTED: [&str; 6] = [TRY_AGAIN, OUTCOME_UNKNOWN, "57P01", "57P03", "08S01", CLOSED];
+/// The further errors of a session that MariaDB or MySQL kills.
+const KILLED: [&str; 2] = ["70100", "HY000"];
+/// PostgreSQL's deadlock. Those of InnoDB, and all serialization failures, are 40001.
+const DEADLOCK: &str = "40P01";
 /// The number of rows in the result of a [`Kind::Read`].
 pub(super) const READ_ROWS: i64 = 200;
 
@@ -37,16 +48,62 @@ pub(super) enum Kind {
     Excluded,
     /// Cancels or kills its own statement.
     Cancelled,
+    /// The same as `Order`, at each isolation level.
+    Isolated,
+    /// Adds an order under the lock of a ledger.
+    Ledger,
+    /// Adds a job under that lock, and deletes it.
+    Queue,
+    /// Declares under that lock that the ledger is complete up to the highest order.
+    Watermark,
+    /// Takes that lock, and rolls back.
+    Locker,
+    /// Copies a value in the server.
+    Copy,
+    /// Changes that value.
+    Overwrite,
+    /// Inserts into a gap of an index, and locks another gap.
+    Gap,
+    /// Stores PostgreSQL's `now()` twice.
+    Timed,
+}
+
+/// The part that a client has in the competition for a ledger.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum Role {
+    /// It uses no ledger.
+    #[default]
+    Bystander,
+    /// It has the lock most of the time, through the second router. Some rounds kill its session.
+    Holder,
+    /// It waits for the lock through the first router, and ends its transaction at once.
+    Rival,
+    /// The same without a router.
+    Direct,
+}
+
+/// A period in which a client believed that it had the lock of a ledger.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Lock {
+    pub ledger: i64,
+    /// The lock had been granted by this time.
+    pub from_us: i64,
+    /// COMMIT or ROLLBACK was sent after this time.
+    pub until_us: i64,
+    /// The server that granted the lock to a [`Kind::Locker`], or that served a holder after its commit.
+    pub server: Option<i64>,
 }
 
 impl Kind {
     /// The rows that one commit adds to `orders`, `items` and `effects`.
     fn rows(self) -> [usize; 3] {
         match self {
-            Kind::Order | Kind::Contended | Kind::Upsert => [1, 2, 0],
-            Kind::Insert => [1, 0, 0],
-            Kind::Read => [0, 0, 0],
-            Kind::Excluded | Kind::Cancelled => [0, 0, 1],
+            Kind::Order | Kind::Contended | Kind::Upsert | Kind::Isolated => [1, 2, 0],
+            Kind::Insert | Kind::Ledger | Kind::Gap | Kind::Timed => [1, 0, 0],
+            Kind::Read | Kind::Queue | Kind::Watermark | Kind::Locker | Kind::Overwrite => {
+                [0, 0, 0]
+            }
+            Kind::Excluded | Kind::Cancelled | Kind::Copy => [0, 0, 1],
         }
     }
 }
@@ -57,6 +114,11 @@ pub struct Transaction {
     /// Unique in a run, and stored in each of the transaction's rows.
     pub(super) number: i64,
     pub(super) kind: Kind,
+    pub(super) role: Role,
+    /// The index of its router, unless its role is [`Role::Direct`].
+    pub(super) router: usize,
+    /// Its isolation level, unless it has the server's default.
+    pub(super) level: Option<&'static str>,
     pub(super) began_us: i64,
     pub(super) ended_us: i64,
     /// The account that it locked and raised by 1, and the balance that it read.
@@ -68,6 +130,10 @@ pub struct Transaction {
     pub(super) rows: Option<Vec<i64>>,
     /// The time from which its insert into `effects` must not begin.
     pub(super) effect_before_us: Option<i64>,
+    pub(super) job_id: Option<i64>,
+    pub(super) lock: Option<Lock>,
+    /// Its copy or its first `now()` had been answered by this time.
+    pub(super) answered_us: Option<i64>,
     /// Whether it sent a statement that commits.
     pub(super) may_commit: bool,
     /// The SQLSTATE and the message.
@@ -81,6 +147,20 @@ impl Transaction {
     pub(super) fn total(&self) -> i64 {
         self.number / 2
     }
+
+    /// Whether it is a commit through the first router that no lock and no pause can have delayed.
+    pub(super) fn shows_service(&self) -> bool {
+        self.kind == Kind::Insert && self.router == 0 && self.error.is_none()
+    }
+
+    /// Whether a correct cluster can give it this SQLSTATE.
+    fn may_get(&self, state: &str) -> bool {
+        DOCUMENTED.contains(&state)
+            || (self.level.is_some() && state == DEADLOCK)
+            || (self.role == Role::Holder && KILLED.contains(&state))
+            // No router translates the errors of a failing or demoted server.
+            || self.role == Role::Direct
+    }
 }
 
 /// The database after a run.
@@ -90,12 +170,16 @@ pub struct Data {
     pub(super) orders: Vec<[i64; 2]>,
     /// Transaction, id and order.
     pub(super) items: Vec<[i64; 3]>,
-    /// Transaction, and the time at which the insert began.
+    /// Transaction, and the time at which the insert began or the time that it copied.
     pub(super) effects: Vec<[i64; 2]>,
     /// Id and balance.
     pub(super) accounts: Vec<[i64; 2]>,
     /// Key, and the number of upserts.
     pub(super) totals: Vec<[i64; 2]>,
+    /// Ledger, and the last transaction whose key was out of order. Correct ledgers are omitted.
+    pub(super) late: Vec<[i64; 2]>,
+    /// Transaction, and a value of `now()`.
+    pub(super) times: Vec<[i64; 2]>,
     /// The ids that a new order and a new item got; `None` if a key or a lock prevented them.
     pub(super) next_ids: Option<[i64; 2]>,
 }
@@ -111,7 +195,7 @@ pub struct Violation {
     pub text: String,
 }
 
-/// Finds all violations.
+/// Finds the violations that the history and the data show.
 pub fn check(history: &[Transaction], data: &Data) -> Vec<Violation> {
     let (orders, items, effects) = (group(&data.orders), group(&data.items), group(&data.effects));
     let (mut found, mut totals) = (Vec::new(), BTreeMap::<i64, i64>::new());
@@ -152,6 +236,7 @@ pub fn check(history: &[Transaction], data: &Data) -> Vec<Violation> {
         Some(ids) => add(5, None, format!("the next ids {ids:?} precede stored ones")),
         None => add(5, None, "a lock or a used id prevents a new order".into()),
     }
+    found.extend(conflicts::check(history, data));
     found
 }
 
@@ -168,7 +253,7 @@ fn check_one(
     let (is_cancelled, is_read) = (seen.kind == Kind::Cancelled, seen.kind == Kind::Read);
     let never_committed = state.is_some() && !seen.may_commit;
     let is_constraint = state.is_some_and(|state| state.starts_with("23"));
-    let is_unexpected = state.is_some_and(|state| !DOCUMENTED.contains(&state));
+    let is_unexpected = state.is_some_and(|state| !seen.may_get(state));
     let expected = if is_read { Vec::from_iter(0..READ_ROWS) } else { vec![seen.number] };
     let has_other_rows = seen.rows.as_ref().is_some_and(|rows| *rows != expected);
     let has_own_ids = seen.order_id.is_none_or(|id| {
@@ -193,7 +278,7 @@ fn check_one(
 }
 
 /// Groups rows by their first column.
-fn group<const N: usize>(rows: &[[i64; N]]) -> BTreeMap<i64, Vec<[i64; N]>> {
+pub(super) fn group<const N: usize>(rows: &[[i64; N]]) -> BTreeMap<i64, Vec<[i64; N]>> {
     let mut groups = BTreeMap::<_, Vec<_>>::new();
     for row in rows {
         groups.entry(row[0]).or_default().push(*row);
@@ -201,7 +286,7 @@ fn group<const N: usize>(rows: &[[i64; N]]) -> BTreeMap<i64, Vec<[i64; N]>> {
     groups
 }
 
-fn of<T>(groups: &BTreeMap<i64, Vec<T>>, number: i64) -> &[T] {
+pub(super) fn of<T>(groups: &BTreeMap<i64, Vec<T>>, number: i64) -> &[T] {
     groups.get(&number).map(Vec::as_slice).unwrap_or_default()
 }
 
@@ -235,6 +320,7 @@ mod tests {
             accounts: vec![[7, 2]],
             totals: vec![[0, 2]],
             next_ids: Some([14, 24]),
+            ..Default::default()
         };
         (history, data)
     }
@@ -246,7 +332,7 @@ mod tests {
     #[test]
     fn each_corruption_violates_exactly_its_invariant() {
         type Corruption = fn(&mut [Transaction], &mut Data);
-        let cases: [(&[usize], Corruption); 21] = [
+        let cases: [(&[usize], Corruption); 25] = [
             (&[], |_, _| {}),
             (&[], |_, data| data.orders.truncate(2)),
             (&[1], |_, data| data.effects.clear()),
@@ -263,6 +349,10 @@ mod tests {
             (&[4], |_, data| data.orders.push([5, 13])),
             (&[4], |seen, _| seen[5].may_commit = false),
             (&[4], |seen, _| seen[5].error = error("42P01")),
+            (&[4], |seen, _| seen[5].error = error("70100")),
+            (&[], |seen, _| (seen[5].error, seen[5].role) = (error("70100"), Role::Holder)),
+            (&[], |seen, _| (seen[5].error, seen[5].role) = (error("25006"), Role::Direct)),
+            (&[8], |_, data| data.late.push([0, 1])),
             (&[5], |seen, _| seen[0].has_residue = true),
             (&[5], |_, data| data.next_ids = Some([9, 24])),
             (&[5], |_, data| data.next_ids = None),

@@ -3,6 +3,7 @@
 
 mod check;
 mod clients;
+mod conflicts;
 mod report;
 mod schema;
 
@@ -33,14 +34,17 @@ use tokio::time::{sleep, timeout};
 
 /// Only a recovery that hangs takes this long.
 const DEADLINE: Duration = Duration::from_secs(300);
-/// The port of the second router, which is the one that gets killed.
+/// The port of the second router, which is the one that gets killed or stopped.
 const SECOND_PORT: u16 = ROUTE_PORT + 10;
 /// If no session has reached a standby by then, the killed server has restarted as the primary.
 const FAILOVER_DEADLINE: Duration = Duration::from_secs(15);
-/// The interval at which the standbys are asked for sessions. A replay takes only some milliseconds.
+/// The interval at which the standbys are asked. A replay takes only some milliseconds.
 const WATCH_PERIOD: Duration = Duration::from_millis(5);
-/// The longest time from the first login on the new primary to a second fault.
+/// The longest time from the first login on the new primary, or from a kill of sessions, to a second fault.
 const SECOND_FAULT_MAX_MS: u64 = 60;
+/// The least time from a kill of sessions that no router sees to the fault. A router takes a connection
+/// that ended within a fifth of `detect_ms` for one that the fault has ended.
+const UNSEEN_KILL_LEAD: Duration = Duration::from_millis(250);
 
 /// What happens in a round.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -51,10 +55,22 @@ enum Action {
     DatabaseKilledInReplay,
     /// The primary's server is killed, and so is a router when the replays begin.
     RouterKilledInReplay,
+    /// A router is stopped before the primary's server is killed, until the other router is served.
+    RouterStopped,
+    /// The same, but the router is stopped when the replays begin.
+    RouterStoppedInReplay,
+    /// A router is stopped while the primary's host is lost, and until the successor's server is killed.
+    RouterStoppedTwice,
+    /// The holders' sessions are killed just before the primary's server.
+    SessionsKilled,
+    /// The same, while their router is stopped.
+    SessionsKilledUnseen,
+    /// The primary's server is killed, and direct clients write on its successor as soon as they can.
+    DirectWriters,
 }
 
 /// Each cycle of rounds has these actions in a random order.
-const ACTIONS: [Action; 7] = [
+const ACTIONS: [Action; 13] = [
     Action::Fault(Fault::Switchover),
     Action::Fault(Fault::DatabaseKilled),
     Action::Fault(Fault::HostLost),
@@ -62,6 +78,12 @@ const ACTIONS: [Action; 7] = [
     Action::RouterKilled,
     Action::DatabaseKilledInReplay,
     Action::RouterKilledInReplay,
+    Action::RouterStopped,
+    Action::RouterStoppedInReplay,
+    Action::RouterStoppedTwice,
+    Action::SessionsKilled,
+    Action::SessionsKilledUnseen,
+    Action::DirectWriters,
 ];
 
 impl Action {
@@ -71,16 +93,24 @@ impl Action {
             Action::RouterKilled => "router-killed",
             Action::DatabaseKilledInReplay => "db-killed-in-replay",
             Action::RouterKilledInReplay => "router-killed-in-replay",
+            Action::RouterStopped => "router-stopped",
+            Action::RouterStoppedInReplay => "router-stopped-in-replay",
+            Action::RouterStoppedTwice => "router-stopped-twice",
+            Action::SessionsKilled => "sessions-killed",
+            Action::SessionsKilledUnseen => "sessions-killed-unseen",
+            Action::DirectWriters => "direct-writers",
         }
     }
 }
 
-/// A round, and the period in which its first fault was injected.
+/// A round, and the period in which its fault was injected.
 #[derive(Clone, Copy, Debug)]
 struct Round {
     action: Action,
     began_us: i64,
     injected_us: i64,
+    /// When a new primary was first seen while the second router was stopped or dead.
+    promoted_us: Option<i64>,
 }
 
 /// The course of a history test.
@@ -145,7 +175,9 @@ impl<'a> Trial<'a> {
         let routers = [ROUTE_PORT, SECOND_PORT].map(|port| base.target(local(port)));
         let login = Target { user: schema::USER.into(), ..cluster.endpoint() };
         rig::wait_reachable(base, login, DEADLINE).await?;
-        let clients = Clients::start(&base.app, &routers, plan.seed, plan.careless).await?;
+        let members = Vec::from_iter(base.topology.hosts().iter().map(|host| cluster.direct(host)));
+        let clients =
+            Clients::start(&base.app, &routers, &members, plan.seed, plan.careless).await?;
         wait_until("each client is served", DEADLINE, async || clients.all_served_since(0)).await?;
         Ok(Self { cluster, plan, clients, router, rounds: Vec::new(), metrics: BTreeMap::new() })
     }
@@ -154,6 +186,8 @@ impl<'a> Trial<'a> {
         let played = self.play_all().await;
         if let Err(error) = &played {
             eprintln!("{error:#}");
+            // The round may have left the router stopped.
+            self.signal_router(Signal::CONT)?;
         }
         let history = self.clients.stop().await?;
         self.add_metrics(ROUTE_PORT).await;
@@ -163,7 +197,8 @@ impl<'a> Trial<'a> {
             Ok(()) => self.cluster.compare().await.err(),
             Err(error) => Some(error),
         };
-        let violations = check(&history, &data);
+        let mut violations = check(&history, &data);
+        violations.extend(conflicts::check_stalls(&history, &self.rounds));
         Ok(Report { rounds: self.rounds, history, violations, metrics: self.metrics, failure })
     }
 
@@ -194,28 +229,20 @@ impl<'a> Trial<'a> {
         }
         // Some statements begin while the cluster is known to be healthy.
         sleep(Duration::from_millis(200 + random % 300)).await;
+        self.clients.set_eager(action == Action::DirectWriters);
         self.clients.next_phase();
         let began_us = now_us();
+        let primary = self.prepare(action, primary, hash(random)).await?;
         match action {
             Action::Fault(Fault::Switchover) => {
                 self.cluster.operate(&["switchover", "--yes"]).await?;
             }
             Action::Fault(fault) => fault.inject(self.cluster, &primary, "").await?,
-            Action::RouterKilled => process::signal(self.router.0, Signal::KILL)?,
+            Action::RouterKilled => self.signal_router(Signal::KILL)?,
             _ => rig::kill_database(self.cluster.base(), &primary)?,
         }
-        let mut round = Round { action, began_us, injected_us: now_us() };
-        if matches!(action, Action::DatabaseKilledInReplay | Action::RouterKilledInReplay) {
-            let successor = self.wait_for_replay(&primary).await;
-            sleep(Duration::from_millis(hash(random) % SECOND_FAULT_MAX_MS)).await;
-            match successor {
-                _ if action == Action::RouterKilledInReplay => {
-                    process::signal(self.router.0, Signal::KILL)?;
-                }
-                Some(host) => rig::kill_database(self.cluster.base(), &host)?,
-                None => round.action = Action::Fault(Fault::DatabaseKilled),
-            }
-        }
+        let mut round = Round { action, began_us, injected_us: now_us(), promoted_us: None };
+        self.follow_up(&mut round, &primary, hash(random)).await?;
         self.rounds.push(round);
         if matches!(action, Action::RouterKilled | Action::RouterKilledInReplay) {
             let pid = self.router.0;
@@ -237,12 +264,92 @@ impl<'a> Trial<'a> {
         Ok(())
     }
 
-    /// Waits until a router logs a client in to another member than `primary`, and returns that member.
-    async fn wait_for_replay(&self, primary: &str) -> Option<String> {
+    fn signal_router(&self, signal: Signal) -> Result<()> {
+        process::signal(self.router.0, signal)
+    }
+
+    /// Does what precedes the fault, and returns the primary after that.
+    async fn prepare(&mut self, action: Action, primary: String, random: u64) -> Result<String> {
+        if matches!(
+            action,
+            Action::RouterStopped | Action::RouterStoppedTwice | Action::SessionsKilledUnseen
+        ) {
+            self.signal_router(Signal::STOP)?;
+        }
+        match action {
+            Action::SessionsKilled | Action::SessionsKilledUnseen => {
+                let kill = clients::kill_holders(self.cluster.direct(&primary));
+                self.cluster.base().app.run(kill).await?;
+                if action == Action::SessionsKilledUnseen {
+                    sleep(UNSEEN_KILL_LEAD).await;
+                }
+                sleep(Duration::from_millis(random % SECOND_FAULT_MAX_MS)).await;
+            }
+            Action::RouterStoppedTwice => {
+                // A lost host closes no connection, so the router finds no sign of lost locks.
+                Fault::HostLost.inject(self.cluster, &primary, "").await?;
+                self.wait_for_service(now_us(), DEADLINE).await?;
+                Fault::HostLost.heal(self.cluster, &primary, "").await?;
+                let successor = rig::wait_whole(self.cluster, DEADLINE).await?;
+                soak::discard_salvage(self.cluster, &primary);
+                return Ok(successor);
+            }
+            _ => {}
+        }
+        Ok(primary)
+    }
+
+    /// Does what follows the fault of `primary`. No router is stopped afterwards.
+    async fn follow_up(&self, round: &mut Round, primary: &str, random: u64) -> Result<()> {
+        let (action, sql) = (round.action, schema::dialect(self.cluster.base().engine));
+        match action {
+            Action::DatabaseKilledInReplay
+            | Action::RouterKilledInReplay
+            | Action::RouterStoppedInReplay => {
+                let successor = self.wait_for_successor(primary, sql.sessions).await;
+                sleep(Duration::from_millis(random % SECOND_FAULT_MAX_MS)).await;
+                match (action, successor) {
+                    (Action::RouterKilledInReplay, _) => self.signal_router(Signal::KILL)?,
+                    (Action::RouterStoppedInReplay, _) => self.signal_router(Signal::STOP)?,
+                    (_, Some(host)) => return rig::kill_database(self.cluster.base(), &host),
+                    (_, None) => {
+                        round.action = Action::Fault(Fault::DatabaseKilled);
+                        return Ok(());
+                    }
+                }
+            }
+            Action::RouterStopped => {}
+            // The router is in time to declare its replays.
+            Action::RouterStoppedTwice | Action::SessionsKilledUnseen => {
+                return self.signal_router(Signal::CONT);
+            }
+            _ => return Ok(()),
+        }
+        if self.wait_for_successor(primary, sql.is_primary).await.is_some() {
+            let promoted_us = now_us();
+            round.promoted_us = Some(promoted_us);
+            // The check of the history reports a timeout.
+            let _ = self.wait_for_service(promoted_us, conflicts::STALL_MAX).await;
+        }
+        if action == Action::RouterKilledInReplay {
+            Ok(())
+        } else {
+            self.signal_router(Signal::CONT)
+        }
+    }
+
+    async fn wait_for_service(&self, since_us: i64, deadline: Duration) -> Result<()> {
+        let clients = &self.clients;
+        let is_served = async || clients.first_router_served_since(since_us);
+        wait_until("the first router is served", deadline, is_served).await
+    }
+
+    /// Waits until `query` counts something on another member than `primary`, and returns that member.
+    async fn wait_for_successor(&self, primary: &str, query: &'static str) -> Option<String> {
         let base = self.cluster.base();
         let watch = |host: &String| {
             let target = Target { user: schema::USER.into(), ..self.cluster.direct(host) };
-            let (task, host) = (base.app.spawn(wait_for_session(target)), host.clone());
+            let (task, host) = (base.app.spawn(wait_for_count(target, query)), host.clone());
             Box::pin(async move { task.join().await.ok().map(|()| host) })
         };
         let watches = base.topology.hosts().iter().filter(|host| *host != primary).map(watch);
@@ -263,9 +370,8 @@ impl<'a> Trial<'a> {
     }
 }
 
-/// Waits until the account has another session on this server. A promotion may end the connection.
-async fn wait_for_session(target: Target) {
-    let query = schema::dialect(target.engine).sessions;
+/// Waits until `query` counts something on this server. A promotion may end the connection.
+async fn wait_for_count(target: Target, query: &'static str) {
     loop {
         if let Ok(mut session) = target.connect("lab-watch", CONNECT_TIMEOUT).await {
             while let Ok(count) = session.numbers(Protocol::Prepared, query, &[]).await {

@@ -3,17 +3,21 @@
 use super::{
     ACTIONS, Action, Round,
     check::{INVARIANTS, Kind, Transaction, Violation},
+    conflicts::stall,
 };
 use crate::faults::Fault;
 use comfy_table::{Table, presets};
 use std::{collections::BTreeMap, fmt};
 
 /// The groups of clients in the report. The targets apply to the first.
-const GROUPS: [(&str, &[Kind]); 4] = [
+const GROUPS: [(&str, &[Kind]); 7] = [
     ("little contention", &[Kind::Order, Kind::Insert]),
     ("contended", &[Kind::Contended]),
     ("slow reads, upserts of ids", &[Kind::Read, Kind::Upsert]),
     ("excluded", &[Kind::Excluded]),
+    ("isolation levels, gaps, times", &[Kind::Isolated, Kind::Gap, Kind::Timed]),
+    ("ledgers", &[Kind::Ledger, Kind::Queue, Kind::Watermark, Kind::Locker]),
+    ("copies", &[Kind::Copy, Kind::Overwrite]),
 ];
 /// With fewer open transactions, chance decides whether 9 of 10 commit.
 const OPEN_MIN: usize = 50;
@@ -127,6 +131,16 @@ impl fmt::Display for Report {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (faults, transactions) = (self.rounds.len(), self.history.len());
         writeln!(f, "{faults} faults, {transactions} transactions\n{}", self.table())?;
+        for action in ACTIONS {
+            let rounds = self.rounds.iter().filter(|round| round.action == action);
+            if let Some(longest) = rounds.filter_map(|round| stall(&self.history, round)).max() {
+                let name = action.name();
+                writeln!(
+                    f,
+                    "longest stall of the other router after a promotion, {name}: {longest:.0?}"
+                )?;
+            }
+        }
         let errors = self.history.iter().filter_map(|seen| seen.error.clone());
         for (state, message) in errors.collect::<BTreeMap<_, _>>() {
             writeln!(f, "an example of {state}: {message}")?;
@@ -143,5 +157,37 @@ impl fmt::Display for Report {
             }
         }
         self.failure.iter().try_for_each(|error| writeln!(f, "{error:#}"))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::client::TRY_AGAIN;
+
+    /// One round with 100 open transactions, of which some fail.
+    fn meets_targets(action: Action, kind: Kind, failed: i64) -> bool {
+        let open = |number: i64| {
+            let error = (number < failed).then(|| (TRY_AGAIN.to_owned(), String::new()));
+            Transaction { number, kind, ended_us: 30, error, ..Default::default() }
+        };
+        let report = Report {
+            rounds: vec![Round { action, began_us: 10, injected_us: 20, promoted_us: None }],
+            history: (0..100).map(open).collect(),
+            violations: Vec::new(),
+            metrics: BTreeMap::new(),
+            failure: None,
+        };
+        report.meets_targets()
+    }
+
+    #[test]
+    fn only_refusals_of_uncontended_transactions_at_single_faults_miss_the_target() {
+        let crash = Action::Fault(Fault::DatabaseKilled);
+        assert!(meets_targets(crash, Kind::Order, 10));
+        assert!(!meets_targets(crash, Kind::Order, 11));
+        assert!(!meets_targets(Action::Fault(Fault::Switchover), Kind::Order, 1));
+        assert!(meets_targets(crash, Kind::Isolated, 100));
+        assert!(meets_targets(Action::DirectWriters, Kind::Order, 100));
     }
 }

@@ -13,6 +13,10 @@ use tokio::time::timeout;
 pub(super) const USER: &str = "shop";
 /// The account of the client that kills its own statements, so that it can kill no other client's.
 pub(super) const KILLING_USER: &str = "jobs";
+/// The account of the clients whose sessions some rounds kill.
+pub(super) const HOLDING_USER: &str = "books";
+/// The account of the direct clients. Their logins on a standby must not look like replays.
+pub(super) const DIRECT_USER: &str = "batch";
 /// The number of rows in `accounts`.
 pub(super) const ACCOUNTS: i64 = 32;
 /// When the clients are idle, only a lock that was left behind delays a transaction this long.
@@ -35,6 +39,10 @@ pub(super) struct Dialect {
     pub residue: &'static str,
     /// Counts the other sessions of the account.
     pub sessions: &'static str,
+    /// Returns 0 unless the server takes writes.
+    pub is_primary: &'static str,
+    /// A number that differs between the members.
+    pub server: &'static str,
 }
 
 const POSTGRESQL: Dialect = Dialect {
@@ -48,6 +56,8 @@ const POSTGRESQL: Dialect = Dialect {
     residue: "select count(*) from pg_class where relpersistence = 't'",
     sessions: "select count(*) from pg_stat_activity \
                where usename = current_user and pid <> pg_backend_pid()",
+    is_primary: "select count(*) where not pg_is_in_recovery()",
+    server: "(extract(epoch from pg_postmaster_start_time()) * 1000000)::bigint",
 };
 const MYSQL: Dialect = Dialect {
     keys: ["bigint auto_increment"; 2],
@@ -60,6 +70,8 @@ const MYSQL: Dialect = Dialect {
     residue: "select @@insert_id",
     sessions: "select count(*) from information_schema.processlist \
                where user = substring_index(current_user(), '@', 1) and id <> connection_id()",
+    is_primary: "select count(*) from dual where @@read_only = 0",
+    server: "crc32(@@datadir)",
 };
 
 pub(super) fn dialect(engine: Engine) -> &'static Dialect {
@@ -69,22 +81,24 @@ pub(super) fn dialect(engine: Engine) -> &'static Dialect {
 /// The statements with which an administrator creates the accounts.
 pub fn create_users(engine: Engine) -> String {
     let (database, password) = (engine.database(), engine.password());
-    match engine {
-        Engine::Postgresql => format!(
-            "create role {USER} login password '{password}'; grant all on schema public to {USER}; \
-             create role {KILLING_USER} login password '{password}' in role {USER}"
+    let create = |user: &str| match engine {
+        Engine::Postgresql if user == USER => format!(
+            "create role {USER} login password '{password}'; grant all on schema public to {USER}"
         ),
+        Engine::Postgresql => {
+            format!("create role {user} login password '{password}' in role {USER}")
+        }
         _ => format!(
-            "create user {USER} identified by '{password}', {KILLING_USER} identified by '{password}'; \
-             grant all on {database}.* to {USER}, {KILLING_USER}"
+            "create user {user} identified by '{password}'; grant all on {database}.* to {user}"
         ),
-    }
+    };
+    [USER, KILLING_USER, HOLDING_USER, DIRECT_USER].map(create).join("; ")
 }
 
 pub(super) async fn create_tables(target: Target) -> Result<()> {
     let Dialect { keys: [order, item], body: [open, close], clock, .. } = dialect(target.engine);
     let rows = |count: i64| Vec::from_iter((0..count).map(|id| format!("({id})"))).join(", ");
-    let statements = [
+    let mut statements = vec![
         "create table accounts (id bigint primary key, balance bigint default 0)".into(),
         format!("create table orders (id {order} primary key, txn bigint)"),
         format!(
@@ -101,7 +115,21 @@ pub(super) async fn create_tables(target: Target) -> Result<()> {
         ),
         format!("insert into accounts (id) values {}", rows(ACCOUNTS)),
         format!("insert into numbers values {}", rows(READ_ROWS)),
+        "create table ledgers (id bigint primary key, last_key bigint default 0, late_txn bigint)"
+            .into(),
+        "insert into ledgers (id) values (0), (1), (2)".into(),
+        format!("create table jobs (id {item} primary key, txn bigint)"),
+        "create table sources (id bigint primary key, at_us bigint)".into(),
+        "insert into sources values (0, 0)".into(),
+        "create table stamps (at_us bigint primary key)".into(),
+        "insert into stamps values (0)".into(),
+        "create table slots (id bigint primary key)".into(),
+        "insert into slots values (0), (100), (200)".into(),
     ];
+    if target.engine == Engine::Postgresql {
+        statements
+            .push("create table times (txn bigint, created timestamptz default now())".into());
+    }
     let mut session = target.connect("lab-schema", CONNECT_TIMEOUT).await?;
     for statement in statements {
         session.query(&statement).await.context(statement)?;
@@ -117,8 +145,15 @@ pub(super) async fn read(target: Target) -> Result<Data> {
         effects: rows(&mut session, "select txn, at_us from effects").await?,
         accounts: rows(&mut session, "select id, balance from accounts").await?,
         totals: rows(&mut session, "select id, uses from totals").await?,
+        late: rows(&mut session, "select id, late_txn from ledgers where late_txn is not null")
+            .await?,
+        times: Vec::new(),
         next_ids: None,
     };
+    if target.engine == Engine::Postgresql {
+        let times = "select txn, (extract(epoch from created) * 1000000)::bigint from times";
+        data.times = rows(&mut session, times).await?;
+    }
     let tried = timeout(LOCK_DEADLINE, next_ids(&mut session, target.engine)).await;
     data.next_ids = tried.ok().and_then(Result::ok);
     Ok(data)

@@ -76,8 +76,8 @@ fn violated_invariants(careless: bool, statement: &str) -> BTreeSet<usize> {
     scope::run(async {
         let mut plain = Plain::start(1, false).await?;
         plain.ask("h1", &history::create_users(Engine::Postgresql)).await?;
-        let mut clients =
-            Clients::start(&plain.base.app, &[plain.target("h1")], 1, careless).await?;
+        let server = [plain.target("h1")];
+        let mut clients = Clients::start(&plain.base.app, &server, &server, 1, careless).await?;
         wait_until("commits", DEADLINE, async || clients.all_served_since(0)).await?;
         for _ in 0..6 {
             plain.base.topology.power_off("h1")?;

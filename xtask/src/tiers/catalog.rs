@@ -228,7 +228,7 @@ fn short_runs() -> impl Iterator<Item = Unit> {
         needs: [needs, &[&needs::SUDO]].concat(),
         stage: "history".into(),
         // These rounds contain each kind of fault.
-        work: Work::Lab(format!("history --engine {} --faults 7 --seed 1", engine.name())),
+        work: Work::Lab(format!("history --engine {} --faults 13 --seed 1", engine.name())),
     });
     let of_tie_breaker = TIE_BREAKER.map(|(name, line, needs)| Unit {
         name: format!("tie_breaker::lab::{name}"),
