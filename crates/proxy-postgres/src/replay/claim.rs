@@ -15,7 +15,7 @@ use sempre_route::{
 };
 use sempre_wire::pg::{
     state::Footprint,
-    track::{Hints, Kind, Pending},
+    track::{Hints, Kind, Originator, Pending},
 };
 
 /// What a session keeps from its lost connection for the replay.
@@ -44,7 +44,8 @@ impl Session<'_> {
         };
         // Drivers close statements in the background, which cannot make a transaction fail.
         let may_fail = |it: &Pending| {
-            !matches!(it.kind, Kind::CloseStatement | Kind::ClosePortal | Kind::Sync)
+            it.originator == Originator::Client
+                && !matches!(it.kind, Kind::CloseStatement | Kind::ClosePortal | Kind::Sync)
         };
         let is_in_request = work.in_request
             && (self.transaction.is_withholding() || self.tracker.pending().any(may_fail));
